@@ -275,6 +275,8 @@ def _check(config: Config) -> None:
         )
     if config.redis.read not in ("primary", "replica"):
         raise ConfigError("redis.read", f"{config.redis.read!r} is not 'primary' or 'replica'")
+    if not 0 <= config.redis.port < 2**16:
+        raise ConfigError("redis.port", f"{config.redis.port} is no port")
     _check_origins(config)
     _check_shards(config)
     if config.agent.clock not in ("system", "manual"):
@@ -283,7 +285,7 @@ def _check(config: Config) -> None:
         raise ConfigError("agent.facts_max", f"{config.agent.facts_max} is not above 0")
     if config.agent.log_level not in ("debug", "info", "warning", "error"):
         raise ConfigError("agent.log_level", f"{config.agent.log_level!r} is not a level")
-    for section_name in ("ring", "redis", "gossip", "projection", "repair", "keeping"):
+    for section_name in ("ring", "redis", "gossip", "projection", "repair", "keeping", "api"):
         section = getattr(config, section_name)
         for setting in fields(section):
             value = getattr(section, setting.name)

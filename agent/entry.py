@@ -29,6 +29,9 @@ _CROCKFORD = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _ULID = re.compile(f"[0-7][{_CROCKFORD}]{{25}}", re.IGNORECASE)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
+SECONDS = range(10**9, 10**10)
+"""Integers that are refused as an entry's time: these are seconds since 1970 (of the years 2001 to
+2286), sent by mistake in place of milliseconds."""
 ERASED_ACTOR = b"~erased:"
 """What the name of an erased actor is replaced by begins with; the hash follows, in hex."""
 
@@ -193,6 +196,10 @@ def time_ms(at: int | float | str, now_ms: int, field: str = "at") -> int:
             f"{str(at)[:40]!r} is not an RFC 3339 time",
             field=field,
             hint="for example 2026-11-30T13:00:00Z, or integer milliseconds since 1970",
+        )
+    if not isinstance(at, str) and ms in SECONDS:
+        raise Malformed(
+            f"{at} is a time in seconds", field=field, hint="integer milliseconds since 1970"
         )
     if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
         raise OutOfRange("out_of_range", f"{ms} ms is outside the years 1 to 4199", field=field)

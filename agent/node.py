@@ -105,29 +105,39 @@ def prepare(config: Config, path: Path) -> None:
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
 
 
-def run_agent(config: Config) -> None:
-    """Run one agent until SIGTERM or SIGINT, or raise why it can't run."""
+def run_agent(config: Config) -> bool:
+    """Run one agent until SIGTERM or SIGINT, or raise why it can't run.
+
+    Returns whether it has ended by itself, as it has left the ring.
+    """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_run_until_stopped(config))
+        return runner.run(_run_until_stopped(config))
 
 
-async def _run_until_stopped(config: Config) -> None:
+async def _run_until_stopped(config: Config) -> bool:
     running = asyncio.current_task()
     assert running is not None
+
+    def stop() -> None:
+        if not running.cancelling():  # a second signal would cut short how the first one ends it
+            running.cancel()
+
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+        asyncio.get_running_loop().add_signal_handler(number, stop)
     failure: StoreError | None = None
+    left = asyncio.Event()
     try:
         with suppress(asyncio.CancelledError):  # a signal is how an agent is meant to end
-            await _run(config)
+            await _run(config, left)
     except* StoreError as group:
         failure = first_error(group)
     if failure is not None:  # not above: what is raised there is put into a group again
         raise failure
     log.info("agent_stopped", agent=config.name)
+    return left.is_set()
 
 
 class _Opened(NamedTuple):
@@ -176,7 +186,7 @@ async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
     return _Opened(config, clock, server, runner, ring_secrets, rank_store, store, disk, tracing)
 
 
-async def _run(config: Config) -> None:
+async def _run(config: Config, left: asyncio.Event) -> None:
     """Build the parts, run their loops until cancelled, and close everything in reverse order."""
     async with AsyncExitStack() as stack:
         opened = await _open(stack, config)
@@ -241,7 +251,7 @@ async def _run(config: Config) -> None:
                 *(queue.watch(), readers.watch(), _watch_disk(disk, queue), take_samples(services)),
                 *(projector.run(), rank_store.run(), services.live.run(), redis_scrubber.run()),
                 *(gossip.run(), snapshots.run(), cell_scrubber.run(), auditor.run()),
-                *(collector.run(), certifier.run(), _end_when_left(services.leaving)),
+                *(collector.run(), certifier.run(), _end_when_left(services.leaving, left)),
                 *(services.policy.run(), services.overload.run()),
                 *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
             ):
@@ -284,9 +294,10 @@ async def _announce_again(peers: Peers, cell_scrubber: CellScrubber, done: bool)
         done = await _announce(peers, cell_scrubber)
 
 
-async def _end_when_left(leaving: Leaving) -> None:
+async def _end_when_left(leaving: Leaving, left: asyncio.Event) -> None:
     """End the process once the agent has left the ring: as after a signal, with exit code 0."""
     await leaving.run()
+    left.set()
     signal.raise_signal(signal.SIGTERM)
 
 
@@ -322,7 +333,9 @@ def _ending(
                     folder, replace(token, log=life.log, boot=life.boot, file=file_id(store.path))
                 )
             except (OSError, sqlite3.Error) as error:
-                log.warning("clean_end_not_recorded", error=str(error), effect="new incarnation")
+                lost = "its files are gone, and what no other agent has with them"
+                effect = "new incarnation" if store.path.exists() else lost
+                log.warning("clean_end_not_recorded", error=str(error), effect=effect)
 
     return end
 

@@ -27,6 +27,7 @@ from agent.node import prepare, run_agent
 from agent.ranks.embedded import EmbeddedValkey
 from agent.shards import config_of
 from agent.store.lock import locked
+from agent.store.split import check_shards
 
 logger = structlog.get_logger("tallyring.supervisor")
 
@@ -34,6 +35,7 @@ ENDS = (signal.SIGTERM, signal.SIGINT)
 PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before a process that died begins again
 SETTLED_S = 30.0  # a process that lived so long begins again at once
 CANNOT_START = 2
+STOPPED = 3  # by a signal to it alone: another one begins
 RANKS = "valkey"  # the process of the embedded server, which serves the others
 
 
@@ -45,6 +47,7 @@ def run(path: Path) -> int:
     """
     config = load(path)
     prepare(config, path)
+    check_shards(config)
     if len(config.served) == 1:
         run_agent(config_of(config, config.served[0]))
         return 0
@@ -152,14 +155,14 @@ class _Processes:
         Thread(target=_end_with_parent, args=(self._alive,), daemon=True).start()
         time.sleep(child.pause_s)
         try:
-            child.run()
+            has_left = child.run()
         except (ConfigError, StoreError) as error:
             sys.stderr.write(f"tallyring: {child.name}: {error}\n")
             return CANNOT_START
         except Exception:  # the process ends with it, and another one begins
             logger.exception("process_failed", process=child.name)
             return 1
-        return 0
+        return 0 if has_left else STOPPED
 
     def watch(self) -> int:
         """Start whatever dies again, until all have ended by themselves or this one is stopped.
@@ -168,8 +171,8 @@ class _Processes:
         """
         while self._running:
             pid, status = os.wait()
-            child, code = self._running.pop(pid), os.waitstatus_to_exitcode(status)
-            if self._stopping:
+            child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
+            if self._stopping or child is None:  # PID 1 of a container also inherits orphans
                 continue
             if not code:
                 logger.info("process_ended", process=child.name)

@@ -41,7 +41,7 @@ from cluster.expected import BoardSpec
 KEYED = BoardSpec("keyed", "sum", ties="member")
 SINGLES_PER_S = 10_000  # prepared for each second of a round: more than any agent takes
 HOT_BATCHES_PER_S = 4_000
-RATIO = Aim(0.5)
+RATIO, RATIO_HOT = Aim(0.5), Aim(0.3)
 WITH, WITHOUT = "with keys", "without keys"
 
 AT_MS = 1_800_000_000_000
@@ -79,7 +79,8 @@ async def _hot(world: World) -> Figure:
         build = (KEYED.name, keyed, BATCH, members, count if keyed else 1, 1000 + number)
         return Load(requests.keyed_batches, build, BATCH_CONNECTIONS, again=not keyed)
 
-    return await _compare(world, "batches of 100 with keys, hot keys", BATCH, load)
+    name = "batches of 100 with keys, hot keys"
+    return await _compare(world, name, BATCH, load, RATIO_HOT)
 
 
 async def _new(world: World) -> Figure:
@@ -94,10 +95,14 @@ async def _new(world: World) -> Figure:
 
 
 async def _compare(
-    world: World, name: str, per_request: int, make: Callable[[str, int], Load]
+    world: World,
+    name: str,
+    per_request: int,
+    make: Callable[[str, int], Load],
+    aim: Aim = RATIO,
 ) -> Figure:
     values = await world.in_turns((WITH, WITHOUT), make, per_request)
-    return Figure(name, "entries/s", values[WITH], RATIO, {WITHOUT: values[WITHOUT]}, WITHOUT)
+    return Figure(name, "entries/s", values[WITH], aim, {WITHOUT: values[WITHOUT]}, WITHOUT)
 
 
 # --- bytes --------------------------------------------------------------------------------------

@@ -89,7 +89,7 @@ async def _latency(ring: LocalRing, pace: _Pace, seconds: float) -> list[Figure]
             f"{name}, p99",
             "ms",
             (latencies.quantile(0.99) or 0.0,),
-            Aim(150, at_least=False),
+            Aim(100, at_least=False),
             note=f"{len(latencies.ms)} probes, {latencies.lost} lost",
         ),
     ]

@@ -6,9 +6,12 @@ several flushes.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections.abc import Iterator
+from contextlib import AsyncExitStack, suppress
+from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,15 +23,17 @@ from agent.crdt import idempotency_record
 from agent.crdt.cell import Row
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
+from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
 from bench import requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
-from bench.load import Clients, Load
+from bench.load import Clients, Driven, Load
 from bench.postgres import postgres
 from bench.world import Scale
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
+from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 
 BOARD = "match"
@@ -42,11 +47,13 @@ DEFINITION: dict[str, Any] = {
     ],
 }
 KEYS_A_PLAYER = 4
-BATCH, BATCH_CLIENTS, SINGLE_CLIENTS = 100, 4, 16
+BATCH = 100
+CONNECTIONS = {BATCH: 4, 1: 16}
 RESULTS_A_S = 15_000  # prepared: more than any agent takes
 # Times those of other groups: by batches an agent fills its memtable about three times in a round.
 SECONDS = {BATCH: 18, 1: 6}
 ROUNDS_MAX = 3
+PART_S = 0.5  # shorter than a flush
 OTHER = "postgresql"
 
 
@@ -58,6 +65,18 @@ class Spent(NamedTuple):
     written: int
 
 
+def match_results(
+    players: int, seed: int, seconds: float, size: int = BATCH, shard: int | None = None
+) -> Load:
+    """Match results, `size` a request, for some seconds; each seed has other keys.
+
+    shard: see bench.requests.results.
+    """
+    requests_max = int(seconds * RESULTS_A_S) // size
+    arguments = (BOARD, size, players, seed, requests_max, shard)
+    return Load(requests.results, arguments, CONNECTIONS[size], again=False)
+
+
 async def match(folder: Path, scale: Scale) -> list[Figure]:
     """Measure keyed results, in batches and one a request."""
     players = scale.population
@@ -65,7 +84,13 @@ async def match(folder: Path, scale: Scale) -> list[Figure]:
     others: dict[int, list[float]] = {BATCH: [], 1: []}
     costs: list[tuple[float, ...]] = []
     with Clients() as clients, postgres(folder / "pg", players, KEYS_A_PLAYER * players) as other:
-        async with LocalRing(("bench",), folder=folder / "ring") as ring:
+        # Its Redis goes on when the agent starts again, as in production: so it goes on with the
+        # counters that are there.
+        async with AsyncExitStack() as stack:
+            redis = await start_server(stack, folder / "valkey", "--save", "")
+            urls = {"bench": redis.url}
+            ring = LocalRing(("bench",), folder=folder / "ring", redis_urls=urls)
+            await stack.enter_async_context(ring)
             agent = ring["bench"]
             async with aiohttp.ClientSession() as session:
                 url = f"{agent.url}/v1/boards/{BOARD}"
@@ -77,11 +102,9 @@ async def match(folder: Path, scale: Scale) -> list[Figure]:
             await ring.start("bench")
             await until_included([agent], time.time_ns() // 1_000_000, BOARD)
             for number in range(min(scale.rounds, ROUNDS_MAX)):
-                for size, connections in ((BATCH, BATCH_CLIENTS), (1, SINGLE_CLIENTS)):
+                for size, connections in CONNECTIONS.items():
                     seconds = SECONDS[size] * scale.seconds
-                    seed = 1_000 * number + size  # other keys in each round
-                    arguments = (BOARD, size, players, seed, int(seconds * RESULTS_A_S) // size)
-                    load = Load(requests.results, arguments, connections, again=False)
+                    load = match_results(players, 1_000 * number + size, seconds, size)
                     before = _spent(agent)
                     driven = await clients.drive(load.at(agent.port, seconds))
                     rates[size].append(driven.per_s * size)
@@ -92,7 +115,51 @@ async def match(folder: Path, scale: Scale) -> list[Figure]:
                     await until_included([agent], time.time_ns() // 1_000_000, BOARD)
                     if other is not None:
                         others[size].append(other.results_per_s(size, connections, seconds))
-    return [*_rates(rates, others), *_costs(costs)]
+            flushes = await _beside_flushes(ring, clients, scale)
+    return [*_rates(rates, others), *_costs(costs), *flushes]
+
+
+async def _beside_flushes(ring: LocalRing, clients: Clients, scale: Scale) -> list[Figure]:
+    """Measure single results while a full memtable is flushed, memory, and a start after a kill."""
+    agent, seeds, latencies, starts = ring["bench"], count(10_000), [], []
+
+    async def drive(size: int) -> Driven:
+        load = match_results(scale.population, next(seeds), PART_S, size)
+        return await clients.drive(load.at(agent.port, PART_S))
+
+    async def until_flushing() -> None:
+        """Send results until a full part of the journal waits to be flushed, and more came."""
+        while len(list(agent.data_dir.glob(f"{DATABASE}{SUFFIX}*"))) < 2:
+            await drive(BATCH)
+
+    for _ in range(min(scale.rounds, ROUNDS_MAX)):
+        await until_flushing()
+        latencies.append((await drive(1)).p99_ms)
+    memory = agent.resident_bytes / 2**20
+    for _ in range(min(scale.rounds, ROUNDS_MAX)):
+        await until_flushing()
+        ring.kill("bench")
+        began = time.monotonic()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(ring.start("bench"))
+            starts.append(await _ready(agent) - began)
+    name = "p99 of a result, one a request, during a flush"
+    return [
+        Figure(name, "ms", tuple(latencies), Aim(50, at_least=False)),
+        Figure("resident memory after match results", "MiB", (memory,), Aim(300, at_least=False)),
+        Figure("ready after kill -9 during a flush", "s", tuple(starts), Aim(5, at_least=False)),
+    ]
+
+
+async def _ready(agent: LocalAgent) -> float:
+    """Wait until an agent takes writes; returns when it did."""
+    async with aiohttp.ClientSession() as session:
+        while True:
+            with suppress(aiohttp.ClientConnectionError):
+                async with session.get(f"{agent.url}/readyz") as response:
+                    if response.status == 200:
+                        return time.monotonic()
+            await asyncio.sleep(0.01)
 
 
 def _rates(rates: dict[int, list[float]], others: dict[int, list[float]]) -> Iterator[Figure]:

@@ -12,10 +12,10 @@ import itertools
 import time
 from random import Random
 
-from aiohttp import web
 from redis.asyncio import BlockingConnectionPool, Redis
 
 from bench import requests
+from bench.bare import BARE
 from bench.figures import Aim, Figure
 from bench.load import Load
 from bench.world import LARGE, OURS, World
@@ -57,27 +57,10 @@ async def ranks(world: World) -> list[Figure]:
 
 async def _top(world: World) -> Figure:
     """Measure the first page of 100 members beside an empty handler."""
-    page = Load(requests.top, (LARGE.name,))
-    bare = web.ServerRunner(web.Server(_nothing))
-    await bare.setup()
-    try:
-        site = web.TCPSite(bare, "127.0.0.1", 0)
-        await site.start()
-        port = bare.addresses[0][1]
-        tops, nothings = [], []
-        for _ in range(world.scale.rounds):
-            driven = await world.clients.drive(page.at(world.agent.port, world.scale.seconds))
-            tops.append(driven.per_s)
-            load = Load(requests.bare, ()).at(port, world.scale.seconds)
-            nothings.append((await world.clients.drive(load)).per_s)
-    finally:
-        await bare.cleanup()
-    beside = {"a bare handler": tuple(nothings)}
-    return Figure("top page of 100 members", "requests/s", tuple(tops), Aim(10_000), beside)
-
-
-async def _nothing(_request: web.BaseRequest) -> web.Response:
-    return web.Response(body=b"{}", content_type="application/json")
+    rates = await world.beside_bare(Load(requests.top, (LARGE.name,)))
+    return Figure(
+        "top page of 100 members", "requests/s", rates[OURS], Aim(10_000), {BARE: rates[BARE]}
+    )
 
 
 async def _through_python(world: World) -> float:

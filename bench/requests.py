@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from agent.shards import shard_of
+
 HOT_MEMBERS = 10
 _SPREAD = 7_368_787  # a prime: has no factor in common with any round number
 
@@ -95,20 +97,21 @@ def results(
     population: int,
     seed: int,
     batches: int,
-    members: Sequence[str] | None = None,
+    shard: int | None = None,
 ) -> list[bytes]:
     """Requests of `size` match results of random members, each with a key and the time of now.
 
-    members: of these; by default of the whole population.
+    shard: of two, whose members they are; by default of both.
     """
     random, now_ms = Random(seed), time.time_ns() // 1_000_000
+    numbers: Sequence[int] = range(population)
+    if shard is not None:
+        numbers = [each for each in numbers if shard_of(member(each).encode(), 2) == shard]
     made = []
     for _ in range(batches):
         entries = [
             {
-                "member": random.choice(members)
-                if members
-                else member(random.randrange(population)),
+                "member": member(random.choice(numbers)),
                 "add": random.randrange(100),
                 "key": key(random),
                 "at": now_ms,

@@ -10,11 +10,10 @@ from typing import Any
 
 import aiohttp
 
-from agent.shards import shard_of
 from bench import requests
 from bench.figures import Figure
 from bench.load import Clients, Load
-from bench.match import BATCH, BATCH_CLIENTS, BOARD, DEFINITION, RESULTS_A_S
+from bench.match import BATCH, BOARD, DEFINITION, match_results
 from bench.world import Scale
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
@@ -42,13 +41,14 @@ async def scale(folder: Path, size: Scale) -> list[Figure]:
                     idle[shards] = sum(map(memory_of, processes_of(agent)))
                     await _define(agent)
                     seconds = SECONDS * size.seconds
-                    load = _results(size.population, 10 * number, seconds)
+                    load = match_results(size.population, 10 * number, seconds)
                     driven = await clients.drive(load.at(agent.port, seconds))
                     results[shards].append(driven.per_s * BATCH)
                     await until_included([agent], time.time_ns() // 1_000_000, BOARD)
                     if shards == 2:
                         for at, name in enumerate(costs):
-                            load = _results(size.population, 10 * number + 1 + at, seconds, shard=1)
+                            seed = 10 * number + 1 + at
+                            load = match_results(size.population, seed, seconds, shard=1)
                             before = _spent(agent)
                             driven = await clients.drive(load.at(agent.port + 1 - at, seconds))
                             spent = _spent(agent) - before
@@ -79,23 +79,6 @@ def _per_shard(idle: dict[int, int]) -> Figure:
     least, most = min(idle), max(idle)
     bytes_each = (idle[most] - idle[least]) / (most - least)
     return Figure("memory of an idle shard", "MiB", (bytes_each / 2**20,))
-
-
-def _results(players: int, seed: int, seconds: float, *, shard: int | None = None) -> Load:
-    batches = int(seconds * RESULTS_A_S) // BATCH
-    arguments = (BOARD, BATCH, players, seed, batches, shard)
-    return Load(results_of, arguments, BATCH_CLIENTS, again=False)
-
-
-def results_of(
-    board: str, size: int, players: int, seed: int, batches: int, shard: int | None
-) -> list[bytes]:
-    """Match results of random members, of two shards or of one of them."""
-    members = None
-    if shard is not None:
-        names = map(requests.member, range(players))
-        members = [name for name in names if shard_of(name.encode(), 2) == shard]
-    return requests.results(board, size, players, seed, batches, members)
 
 
 async def _define(agent: LocalAgent) -> None:

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import aiohttp
 
+from bench import requests
+from bench.bare import BARE, bare_handler
 from bench.load import Clients, Load
 from bench.valkeys import POLICIES, valkeys
 from cluster.expected import BoardSpec
@@ -72,6 +74,20 @@ class World:
                 await self.settle()
         return {name: tuple(rates) for name, rates in values.items()}
 
+    async def beside_bare(self, load: Load) -> dict[str, tuple[float, ...]]:
+        """Load the agent in turns with a handler that does nothing; returns rates by name."""
+        rates: dict[str, list[float]] = {OURS: [], BARE: []}
+        async with bare_handler() as port:
+            loads = {
+                OURS: load.at(self.agent.port, self.scale.seconds),
+                BARE: Load(requests.bare, ()).at(port, self.scale.seconds),
+            }
+            for _ in range(self.scale.rounds):
+                for name, each in loads.items():
+                    rates[name].append((await self.clients.drive(each)).per_s)
+                await self.settle()
+        return {name: tuple(each) for name, each in rates.items()}
+
     async def alternate(
         self, make: Callable[[bool, int], Load], per_request: int = 1
     ) -> dict[str, tuple[float, ...]]:
@@ -97,8 +113,11 @@ class World:
 @asynccontextmanager
 async def world(folder: Path, scale: Scale) -> AsyncIterator[World]:
     """Start the agent and the Valkeys, and define the boards HOT, NEW and LARGE."""
-    with valkeys(folder) as ports, Clients() as clients:
-        async with LocalRing(("bench",), folder=folder / "ring") as ring:
+    with Clients() as clients:
+        async with (
+            valkeys(folder) as ports,
+            LocalRing(("bench",), folder=folder / "ring") as ring,
+        ):
             made = World(ring["bench"], ports, clients, scale)
             for spec in (HOT, LARGE, NEW):
                 await made.define(spec)

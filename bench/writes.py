@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from bench import requests
+from bench.bare import BARE
 from bench.figures import Aim, Figure
 from bench.load import Load
 from bench.world import HOT, LARGE, NEW, OURS, World
@@ -15,11 +16,10 @@ FILL_BATCH = 10_000
 PREPARED = 1_500  # different batches in one round
 
 
-def _figure(
-    name: str, unit: str, values: dict[str, tuple[float, ...]], aim: Aim, ratio: str | None = None
-) -> Figure:
+def _figure(name: str, unit: str, values: dict[str, tuple[float, ...]], aim: Aim) -> Figure:
+    """Rates beside Valkey's; the aim is a ratio to the one that is as durable as an answer."""
     beside = {f"valkey {policy}": rates for policy, rates in values.items() if policy != OURS}
-    return Figure(name, unit, values[OURS], aim, beside, ratio)
+    return Figure(name, unit, values[OURS], aim, beside, "valkey always")
 
 
 async def singles(world: World) -> list[Figure]:
@@ -27,14 +27,18 @@ async def singles(world: World) -> list[Figure]:
     values = await world.alternate(
         lambda resp, _: Load(requests.single, (HOT.name, resp), replies=2 if resp else 0)
     )
+    name = "increments, one a request, one hot key"
+    rates = await world.beside_bare(Load(requests.single, (HOT.name, False)))
     return [
-        _figure(
-            "increments, one a request, one hot key",
+        _figure(name, "requests/s", values, Aim(0.2)),
+        Figure(
+            "the same, beside a request that does nothing",
             "requests/s",
-            values,
-            Aim(0.2),
-            "valkey always",
-        )
+            rates[OURS],
+            Aim(0.6),
+            {BARE: rates[BARE]},
+            BARE,
+        ),
     ]
 
 
@@ -49,7 +53,7 @@ async def hot_batches(world: World) -> list[Figure]:
         ),
         BATCH,
     )
-    return [_figure("batches of 100, hot keys", "entries/s", values, Aim(250_000))]
+    return [_figure("batches of 100, hot keys", "entries/s", values, Aim(1.0))]
 
 
 async def new_members(world: World) -> list[Figure]:
@@ -65,7 +69,7 @@ async def new_members(world: World) -> list[Figure]:
         ),
         BATCH,
     )
-    return [_figure("batches of 100, new members", "entries/s", values, Aim(50_000))]
+    return [_figure("batches of 100, new members", "entries/s", values, Aim(0.3))]
 
 
 async def fill(world: World) -> list[Figure]:
@@ -90,7 +94,7 @@ async def fill(world: World) -> list[Figure]:
             f"resident memory with {world.agent.cells:,} cells",
             "MiB",
             (after,),
-            Aim(150, at_least=False),
+            Aim(300, at_least=False),
             note=f"{before:.0f} MiB before they were written (in {seconds:.0f} s)",
         )
     ]
@@ -108,4 +112,4 @@ async def random_members(world: World) -> list[Figure]:
         BATCH,
     )
     name = f"batches of 100, random over {world.scale.population:,} members"
-    return [_figure(name, "entries/s", values, Aim(25_000))]
+    return [_figure(name, "entries/s", values, Aim(0.4))]

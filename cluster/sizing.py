@@ -13,7 +13,7 @@ from itertools import cycle, islice
 # Measured: docs/benchmarks.md. Processor time in µs, sizes in bytes.
 RESULT_US, FLUSH_US = 300, 150  # of a match result, in its shard's process and in its flushes
 MERGED_US = 150  # of a result from another region
-RESULT_BYTES = 19_000  # written to disk
+RESULT_BYTES = 26_000  # written to disk
 KEY_BYTES, MEMBER_BYTES, RANK_BYTES = 270, 110, 120  # a key; a member on disk, and in Redis
 AGENT_BYTES = 300_000_000
 RANKS_A_S = 100_000  # updates of one Redis, which uses one core

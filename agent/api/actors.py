@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 from msgspec import UNSET
 
@@ -12,7 +14,7 @@ from agent.api.answers import WindowAnswer, about
 from agent.api.call import Call
 from agent.api.consistency import AsOf
 from agent.api.http.route import Query, Route
-from agent.api.paging import find_cells, read_page
+from agent.api.paging import PageCell, find_cells, read_page
 from agent.api.queries import (
     ACK,
     AFTER,
@@ -25,7 +27,7 @@ from agent.api.queries import (
 )
 from agent.api.writing import submit_one
 from agent.boards.catalog import Board
-from agent.boards.rules.distinct import actor_slot
+from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased
 from agent.crdt import flag
 from agent.crdt.slot import Kind
 from agent.entry import Entry, name_bytes
@@ -34,7 +36,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 _ACTOR = "/v1/boards/{board}/actors/{member}/{actor}"
 AT = Query("at", "string", "when it happened: RFC 3339 or ms since 1970; default: now")
-DIGITS_MAX = 16  # of a time in ms
+_MS = re.compile("-?[0-9]{1,16}")  # a time in ms
 ACTOR_CODES = (
     "unknown_board",
     "member_erased",
@@ -96,12 +98,11 @@ async def delete_actor(call: Call) -> ActorChange:
 async def _write(call: Call, *, present: bool) -> ActorChange:
     name, at = call.path("board"), call.query["at"]
     _check_distinct(call.services.queue.state.catalog.board(name))
-    is_ms = at is not None and len(at) <= DIGITS_MAX and at.isascii() and at.isdigit()
     entry = Entry(
         call.path("member"),
         actor=call.path("actor"),
         present=present,
-        at=int(at) if is_ms else at,
+        at=int(at) if at is not None and _MS.fullmatch(at) else at,
     )
     submitted = await submit_one(call, name, entry)
     (answer,) = submitted.answers
@@ -129,7 +130,7 @@ async def _write(call: Call, *, present: bool) -> ActorChange:
 )
 async def show_actor(call: Call) -> ActorAnswer:
     """Whether an actor is present."""
-    actor = name_bytes(call.path("actor"), "actor")
+    actor = actor_bytes(call.path("actor"))
     placed, member, spaces, fresh = await find_cells(call, _check_distinct, actor)
     slot = actor_slot(actor)
 
@@ -155,12 +156,16 @@ async def show_actor(call: Call) -> ActorAnswer:
     shard="member",
 )
 async def list_actors(call: Call) -> ActorsAnswer:
-    """List a member's actors, in pages."""
+    """List a member's actors, in pages. Erased ones still count, and are left out."""
     placed, member, spaces, fresh = await find_cells(call, _check_distinct)
     cursor, limit = call.query["cursor"], call.query["limit"]
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
+
+    def shown(cell: PageCell) -> bool:
+        return flag.is_on(cell.value) and not is_erased(cell.name)
+
     page = await call.services.readers.read(
-        lambda snapshot: read_page(snapshot, spaces, member, Kind.FLAG, start, limit, flag.is_on)
+        lambda snapshot: read_page(snapshot, spaces, member, Kind.FLAG, start, limit, shown)
     )
     return ActorsAnswer(
         **about(placed, fresh),

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import reduce
 from typing import NamedTuple
 
 from agent.entry import rfc3339
 from agent.errors import Malformed, Unavailable
 from agent.limits import INT64_MAX
+from agent.ranks.keys import least_as_of
 from agent.replica.state import State
 
 AsOf = dict[str, str | None]
@@ -45,13 +47,7 @@ def least_fresh(parts: Sequence[Freshness]) -> Freshness:
     """The freshness of an answer that is made of several."""
     if len(parts) == 1:
         return parts[0]
-    as_of: dict[str, str | None] = {}
-    for region in sorted(set().union(*(part.as_of for part in parts))):
-        times = [
-            part.as_of.get(region) for part in parts
-        ]  # all are of one form: text sorts as time
-        known = [time for time in times if time is not None]
-        as_of[region] = min(known) if len(known) == len(times) else None
+    as_of = reduce(least_as_of, (part.as_of for part in parts))  # of one form: it sorts as time
     lags = [part.max_lag_ms for part in parts]
     behind = [lag for lag in lags if lag is not None]
     return Freshness(as_of, max(behind) if len(behind) == len(lags) else None)

@@ -16,7 +16,7 @@ from agent.api.http.problem import EntryProblem
 from agent.api.http.route import Route
 from agent.api.queries import ACK, ACK_CODES, AFTER, KEY_CODES, MAX_LAG, PARTIAL
 from agent.api.waiting import wait_stored
-from agent.api.writing import Submitted, submit, submit_one, take_header_key
+from agent.api.writing import Counted, problems_of, submit, submit_one, take_header_key
 from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Group
 from agent.crdt.total import saturated
@@ -145,11 +145,11 @@ async def add_to_counters(call: Call) -> CountersAnswer:
             error.field = names[error.errors[0].index]
         raise
     refused = [replace(error, field=names[error.index]) for error in submitted.refused]
-    submitted = submitted._replace(refused=refused)
-    return CountersAnswer(submitted.position, _answers(submitted), submitted.problems)
+    problems = problems_of(call, refused)
+    return CountersAnswer(submitted.position, _answers(submitted), problems)
 
 
-def _answers(submitted: Submitted) -> list[CounterAnswer | None]:
+def _answers(submitted: Counted) -> list[CounterAnswer | None]:
     return [
         None
         if answer is None

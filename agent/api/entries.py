@@ -23,8 +23,9 @@ from agent.api.ranks import ranks_of
 from agent.api.services import window_of
 from agent.api.writing import (
     DATA_DECODERS,
+    Counted,
     EntryAnswer,
-    Submitted,
+    problems_of,
     submit,
     submit_one,
     take_header_key,
@@ -105,7 +106,7 @@ async def write_entries(call: Call) -> WriteAnswer:
         submitted = await submit(call, Group(board, body.entries, range(len(body.entries))))
     if ranked:
         await _add_ranks(call, board, submitted)
-    return _written(submitted)
+    return _written(call, submitted)
 
 
 @Route(
@@ -141,7 +142,7 @@ async def write_entries_of_boards(call: Call) -> WriteAnswer:
         else:
             groups.append(Group(board, entries, indexes))
     submitted = await submit(call, *groups, refused=refused)
-    return _written(submitted)
+    return _written(call, submitted)
 
 
 def _one_or_many(data: bytes, media: str) -> Entry | EntryBatch:
@@ -194,7 +195,7 @@ def _check_window(call: Call, board: str) -> None:
         window_of(call.services, state, known, call.query["window"])
 
 
-async def _add_ranks(call: Call, board: str, submitted: Submitted) -> None:
+async def _add_ranks(call: Call, board: str, submitted: Counted) -> None:
     """Add each member's new rank to the answers, if Redis shows the write in time."""
     counted = [answer for answer in submitted.answers if answer is not None]
     names = {answer.member for answer in counted}
@@ -204,6 +205,6 @@ async def _add_ranks(call: Call, board: str, submitted: Submitted) -> None:
         answer.rank = ranks.get(answer.member, UNSET)
 
 
-def _written(submitted: Submitted) -> WriteAnswer:
+def _written(call: Call, submitted: Counted) -> WriteAnswer:
     position, answers = submitted.position, submitted.answers
-    return WriteAnswer(position, answers, *submitted.fresh, submitted.problems)
+    return WriteAnswer(position, answers, *submitted.fresh, problems_of(call, submitted.refused))

@@ -35,7 +35,7 @@ from agent.finals.export_lines import (
     line_of,
     lines_of_rows,
 )
-from agent.finals.signing import name_of_key, signer_of
+from agent.finals.signing import Signer, name_of_key
 from agent.shards import ring_name
 from agent.store.finals import chunk_of
 from agent.store.snapshot import SqliteSnapshot
@@ -81,7 +81,7 @@ async def export(
         return response
     ring = ring_name(services.config.ring.name)
     header = line_of(_header(ring, requested, certificate))
-    signer = signer_of(services.peers.secrets.current()[0], ring)
+    signer = Signer(services.peers.secrets.current()[0], ring)
     with whole_or_aborted(call):
         if offset == 0:
             await send(response, header + b"\n", TAKE_S)
@@ -124,7 +124,7 @@ class RowOrder(NamedTuple):
 
     def place(self, score: int, reached_ms: int | None, member: str | None) -> tuple[int, int, str]:
         """By what a row is ordered: the least is the best where lower scores are better."""
-        tie = self.encoding.composite(0, reached_ms or 0) if self.encoding.b else 0
+        tie = self.encoding.composite(0, reached_ms or 0)
         return score, tie, member or ""
 
     def rank(self, before: tuple[int, int] | None, score: int, number: int) -> int:
@@ -181,7 +181,7 @@ async def export_merged(
                 if len(waiting) == CHUNK_ROWS:
                     await send(response, b"".join(waiting), TAKE_S)
                     waiting.clear()
-            signer = signer_of(services.peers.secrets.current()[0], ring)
+            signer = Signer(services.peers.secrets.current()[0], ring)
             waiting.append(line_of(signer.end(header, certificate.members)) + b"\n")
             await send(response, b"".join(waiting), TAKE_S)
             await response.write_eof()
@@ -254,7 +254,7 @@ async def show_keys(call: Call) -> KeysAnswer:
     """List the public keys that exports of finals are signed with."""
     services = call.services
     ring = ring_name(services.config.ring.name)
-    keys = [signer_of(secret, ring).public_key for secret in services.peers.secrets.current()]
+    keys = [Signer(secret, ring).public_key for secret in services.peers.secrets.current()]
     return KeysAnswer(
         ring,
         [KeyAnswer(name_of_key(key), key.hex(), not n) for n, key in enumerate(keys)],

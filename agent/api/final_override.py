@@ -194,7 +194,10 @@ def _check(
         raise _conflict(f"{requested.window} gets no final, or none any more")
     if placed.slides or not is_closed(requested.space, state.agent, state):
         closes = rfc3339(placed.closes_ms)
-        raise _conflict(f"{requested.window} is not closed here: it takes entries until {closes}")
+        raise _conflict(
+            f"{requested.window} is not closed here: it takes entries until {closes}",
+            hint="after that it closes once this agent's clock is confirmed: see `tallyring final`",
+        )
     if state.marks.collects(requested.space):
         raise _conflict(f"the entries of {requested.window} are kept no longer")
     if requested.empty:

@@ -11,13 +11,13 @@ import msgspec
 
 from agent.api.call import Call
 from agent.api.http.route import Route
-from agent.api.queries import SHARD
+from agent.api.queries import CLOSED_CODES, SHARD
 from agent.crdt.cell import Row, Value
 from agent.crdt.member_status import Status
-from agent.crdt.space import RING_SPACE
 from agent.errors import Conflict, ExchangeRefused, Malformed
 from agent.gossip.wire import read_row
 from agent.limits import BATCH_BYTES_MAX, IMPORT_ROWS_MAX, SPACE_BYTES_MAX
+from agent.replica.join import is_importable
 from agent.replica.received import Import
 from agent.replica.state import State
 from agent.store.snapshot import SqliteSnapshot
@@ -58,7 +58,7 @@ class ImportAnswer(msgspec.Struct):
     changed: int
 
 
-@Route("POST", "/v1/ring/import", "admin", (ImportRows,), query=(SHARD,), codes=("fork",))
+@Route("POST", "/v1/ring/import", "admin", (ImportRows,), query=(SHARD,), codes=CLOSED_CODES)
 async def import_rows(call: Call) -> ImportAnswer:
     """Import cells of a removed agent's file as writes of this agent."""
     body = await call.decode(ImportRows, BATCH_BYTES_MAX)
@@ -73,10 +73,11 @@ async def import_rows(call: Call) -> ImportAnswer:
     greater = [
         (index, row, value)
         for index, (row, value) in enumerate(zip(rows, here, strict=True))
-        if row.space != RING_SPACE and (value is None or row.value > value)
+        if is_importable(row) and (value is None or row.value > value)
     ]
     changed = 0
     if greater and not body.dry_run:
+        services.queue.check_refusing(from_client=True)  # peers take nothing of a removed agent
         receipt = await services.queue.submit(Import(tuple(row for _, row, _ in greater)))
         changed = receipt.changed
     shown = [ImportedCell(i, None if value is None else value[:2]) for i, _, value in greater]

@@ -55,7 +55,7 @@ class TopPages:
     def since(self, state: State, board: str) -> int:
         """The log position from which on a page follows the board's present definition and bans."""
         before = self._since.get(board)
-        if before is not None and _is_current(before[0], state, board):
+        if before is not None and before[0] == _policy_of(state, board):
             return before[1]
         self._since[board] = _policy_of(state, board), state.lsn
         return state.lsn
@@ -73,7 +73,7 @@ class TopPages:
         kept_ms = KEPT_UNDER_LOAD_MS if self._overload.gives_way(Reads.TOPS) else KEPT_MS
         if kept is None or not 0 <= now_ms - kept.made_ms < kept_ms:
             return None
-        if not _is_current(kept.policy, state, key[0]):
+        if kept.policy != _policy_of(state, key[0]):
             return None
         if lag_ms_max is not None:
             freshness_of(kept.as_of, now_ms).require(lag_ms_max)
@@ -110,12 +110,6 @@ def tag_of(page: PageAnswer) -> str:
 
 def _policy_of(state: State, board: str) -> Policy:
     return state.catalog.find(board), state.bans, state.erased
-
-
-def _is_current(policy: Policy, state: State, board: str) -> bool:
-    """Whether a board's definition, bans and erasures are the same objects still."""
-    definition, bans, erased = policy
-    return state.catalog.find(board) is definition and state.bans is bans and state.erased is erased
 
 
 def _response(head: bytes, lag_ms: int | None, tag: str, request: web.BaseRequest) -> web.Response:

@@ -89,7 +89,7 @@ def read_page(
     kind: Kind,
     after: bytes,
     limit: int,
-    shown: Callable[[Value], bool],
+    shown: Callable[[PageCell], bool],
 ) -> Page:
     """Read the next cells of a kind, at most `limit`, each name once.
 
@@ -105,7 +105,7 @@ def read_page(
         if number >= PAGE_CELLS_MAX and cell.name != last:
             return Page([*page.values()], last)
         last = cell.name
-        if last not in page and shown(cell.value):
+        if last not in page and shown(cell):
             if len(page) == limit:
                 return Page([*page.values()], [*page][-1])
             page[last] = cell

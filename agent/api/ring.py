@@ -27,8 +27,9 @@ from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.ring_secret import name_of_secret
 from agent.limits import PEER_MESSAGE_BYTES_MAX
 from agent.replica.departure import Phase
+from agent.replica.exchange import NO_BOOT
 from agent.replica.membership import RingAgent
-from agent.replica.state import NO_BOOT, State
+from agent.replica.state import State
 from agent.shards import ring_name
 from agent.store.snapshot import SqliteSnapshot
 
@@ -300,25 +301,8 @@ def _answered(agent: RingAgentAnswer, secret: str) -> ContactAnswer:
     Args:
         secret: with which it signs.
     """
-    return ContactAnswer(
-        state="ok",
-        url=agent.url,
-        last_exchange=agent.as_of,
-        last_error="",
-        last_error_code="",
-        last_error_at=None,
-        rows_behind=None,
-        rows_left=None,
-        rows_per_s=None,
-        clock_offset_ms=None,
-        exchanges=0,
-        failures=0,
-        bytes_sent=0,
-        bytes_received=0,
-        secret=secret,
-        diverged=0,
-        alarms=[],
-    )
+    met = contact_of(PeerConnection(agent.url))
+    return msgspec.structs.replace(met, state="ok", last_exchange=agent.as_of, secret=secret)
 
 
 def _worst_lag(region: str, of: str, parts: Sequence[RingAnswer]) -> LagAnswer:

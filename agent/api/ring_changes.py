@@ -164,7 +164,7 @@ def _check_shard_stays(services: Services, me: RingAgent) -> None:
             "ring_conflict",
             f"no other agent of {region} has shard {shard}: entries of its members would be"
             " refused there, and tops with them",
-            hint="start another agent with that shard first; or force, where the region is to end",
+            hint="start another agent with that shard first; or use `force` to end the region",
         )
 
 

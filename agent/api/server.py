@@ -67,7 +67,7 @@ class AgentServer(BoundedServer):
         self.cors = Cors(origins)
         self.tracing = tracing
         self._step = "opening its files"
-        self._serves = asyncio.Event()
+        self._start_ended = asyncio.Event()
         super().__init__(self._wait, self.cors.add_headers)
 
     def tell(self, step: str) -> None:
@@ -78,17 +78,23 @@ class AgentServer(BoundedServer):
         """Serve the agent's routes from now on, and tell peers what is wrong with this region."""
         services.peers.region_alarms = lambda: list(region_alarms(services).values())
         self.request_handler = _handler(services, self)
-        self._serves.set()
+        self._start_ended.set()
+
+    def pre_shutdown(self) -> None:
+        """Called when the server ends. What waits for a start that failed is refused at once."""
+        super().pre_shutdown()
+        self._start_ended.set()
 
     async def _wait(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request over a connection that was opened before `serve`."""
         path = request.raw_path.partition("?")[0]
-        if not self._serves.is_set() and request.method in ("GET", "HEAD"):
+        if not self._start_ended.is_set() and request.method in ("GET", "HEAD"):
             if path == "/healthz":
                 return answer_to(request, HealthAnswer("ok"))
             if path == "/readyz":
                 return answer_to(request, ReadyAnswer(False, [f"starting: {self._step}"]), 503)
-        if not await is_set_within(self._serves, START_S):
+        await is_set_within(self._start_ended, START_S)
+        if self.request_handler == self._wait:
             why, hint = f"this agent is starting: {self._step}", "GET /readyz says how far it is"
             response = problem_response(Unavailable("busy", why, hint=hint))
             _end_body(request, response)

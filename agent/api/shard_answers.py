@@ -29,7 +29,7 @@ from agent.api.shard_client import CALLS, Reply
 from agent.api.standings import SHARD_STANDINGS
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
-from agent.errors import Malformed, NotFound, Unavailable
+from agent.errors import Indefinite, Malformed, NotFound, Unavailable
 from agent.limits import BATCH_BYTES_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX, PEER_BODIES_BYTES_MAX
 from agent.ranks.reads import Ranks, View
 
@@ -130,9 +130,9 @@ async def complete_in_shards(call: Call, route: Route) -> None:
         replies = await _pass_on(call, *services.shards.others)
         for shard, reply in zip(services.shards.others, replies, strict=True):
             if isinstance(reply, BaseException):
-                raise reply
+                raise _in_part(str(reply))
             if reply.status >= 300:
-                raise Unavailable("busy", f"shard {shard} has refused: HTTP status {reply.status}")
+                raise _in_part(f"shard {shard} has refused: HTTP status {reply.status}")
 
 
 async def _merged(
@@ -155,7 +155,9 @@ async def _merged(
     path = f"{call.request.raw_path.partition('?')[0]}?{urlencode(texts)}"
     answers: list[object] = []
     failed: list[Reply | BaseException] = []
-    for reply in await _pass_on(call, *range(shards.count), path=path):
+    replies = await _pass_on(call, *range(shards.count), path=path)
+    _check_whole(call, route, replies)
+    for reply in replies:
         if isinstance(reply, BaseException):
             if "busy" not in route.lacking:
                 raise reply
@@ -173,6 +175,28 @@ async def _merged(
         return _response(failed[0])
     merged = merge(call, answers)
     return await merged if isawaitable(merged) else merged
+
+
+def _check_whole(call: Call, route: Route, replies: Sequence[Reply | BaseException]) -> None:
+    """Refuse to call a change definitely refused that some shards have made, and others not."""
+    if call.request.method in (hdrs.METH_GET, hdrs.METH_HEAD):
+        return
+    made = [each.body for each in replies if isinstance(each, Reply) and each.status == 200]
+    if all(msgspec.msgpack.decode(body).get("dry_run") for body in made):
+        return
+    for shard, reply in enumerate(replies):
+        if isinstance(reply, BaseException):
+            raise _in_part(str(reply))
+        if reply.status != 200:
+            problem = msgspec.json.decode(reply.body, type=Problem)
+            if problem.code not in route.lacking:
+                raise _in_part(f"shard {shard}: {problem.detail}", problem.hint)
+
+
+def _in_part(why: str, hint: str = "") -> Indefinite:
+    """What some shards have done, and others have not."""
+    hint = hint or "repeat it: that does the rest"
+    return Indefinite(f"done in a part of the shards: {why}", hint=hint)
 
 
 async def _pass_on(call: Call, *shards: int, path: str = "") -> Sequence[Reply | BaseException]:

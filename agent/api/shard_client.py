@@ -33,6 +33,7 @@ from agent.shards import name_of_shard, shard_of, url_of
 
 PATH = "/v1/shard/"
 TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for
+WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
 READ_S = 1.0  # of a read of ranks: what a shard showed last is served sooner
 CONNECT_S = 1.0
 CALLS_MAX = 32  # that wait together
@@ -135,7 +136,8 @@ class Shards:
             self._region, self._ring = config.agent.region, config.ring.name
         self._secrets = secrets
         self._session: aiohttp.ClientSession | None = None
-        self._calls: Coalescer[tuple[int, str], bytes, Answered] = Coalescer(self._ask, CALLS_MAX)
+        self._calls: Coalescer[tuple[int, str], tuple[bytes, float], Answered]
+        self._calls = Coalescer(self._ask, CALLS_MAX)
 
     @property
     def others(self) -> list[int]:
@@ -173,19 +175,31 @@ class Shards:
         Raises:
             Refused, Indefinite: as the shard says, or where it can't be reached.
         """
+        call = request, asyncio.get_running_loop().time()
         if waits:
-            ((succeeded, answer),) = await self._ask((shard, name), (request,))
+            ((succeeded, answer),) = await self._ask((shard, name), (call,))
         else:
-            succeeded, answer = await self._calls.ask((shard, name), request)
+            succeeded, answer = await self._calls.ask((shard, name), call)
         if not succeeded:
             raise _failure.decode(answer).error()
         return answer
 
-    async def _ask(self, subject: tuple[int, str], requests: Sequence[bytes]) -> Sequence[Answered]:
-        """Send calls that wait together, in as many requests as they need."""
-        answers = list[Answered]()
-        for part in _parts(requests):
+    async def _ask(
+        self, subject: tuple[int, str], calls: Sequence[tuple[bytes, float]]
+    ) -> Sequence[Answered]:
+        """Send calls that wait together, in as many requests as they need.
+
+        Those that had to wait too long for earlier requests are refused: the shard hangs.
+
+        Args:
+            calls: each with the time at which it was made, the oldest first.
+        """
+        answers, asked_s = list[Answered](), calls[0][1]
+        for part in _parts([request for request, _ in calls]):
             try:
+                if asyncio.get_running_loop().time() - asked_s > WAITED_S:
+                    why = f"shard {subject[0]} does not answer"
+                    raise Unavailable("busy", why, hint="try again in some seconds")
                 answers += await self._ask_part(*subject, part)
             except (Refused, Indefinite) as error:  # the calls before it may have succeeded
                 failure = msgspec.Raw(_encode(Failure.of(error)))

@@ -154,7 +154,7 @@ async def list_windows(call: Call) -> WindowsAnswer:
         if (placed := _placed(board, id_, now_ms)) is not None
     ]
     finals = await services.readers.read(
-        lambda snapshot: [final_in(snapshot, placed.space) for placed in page]
+        lambda snapshot: [final_in(snapshot, _certified_space(placed)) for placed in page]
     )
     shown = [
         _state(state, placed, final, now_ms) for placed, final in zip(page, finals, strict=True)
@@ -221,7 +221,10 @@ def _kept(state: State, board: Board, name: str, held: Ids, now_ms: int) -> list
 
     def gone(id: str) -> bool:  # noqa: A002 -- what everyone calls it
         placed = _placed(board, id, now_ms)
-        return placed is not None and is_gone(state, placed, now_ms)
+        if placed is None:
+            return False
+        # What began before its series was added (again) is not the board's.
+        return placed.window.start_ms < placed.counted.opens_ms or is_gone(state, placed, now_ms)
 
     return newest_first[: bisect_left(newest_first, True, key=gone)]
 
@@ -232,6 +235,11 @@ def _placed(board: Board, id: str, now_ms: int) -> BoardWindow | None:  # noqa: 
         return board.place(board.resolve(id, now_ms))
     except NotFound:
         return None
+
+
+def _certified_space(placed: BoardWindow) -> bytes:
+    """The space of a window's certificates, which stay when its series is left out and added."""
+    return placed.counted.prefix + placed.window.id.encode()
 
 
 def _state(state: State, placed: BoardWindow, final: Final, now_ms: int) -> WindowState:

@@ -59,7 +59,8 @@ class EntryAnswer(msgspec.Struct):
 class Counted(NamedTuple):
     """The outcome of entries in one shard, or in all.
 
-    answers: one for each entry, in the order of their groups; None where it was refused.
+    answers: one for each entry, in the order of their groups, and of a request in its own order;
+        None where it was refused.
     refused: why, by the entry's place in the request.
     position: of the commit. fresh: what the answers include.
     """
@@ -68,24 +69,6 @@ class Counted(NamedTuple):
     refused: Sequence[EntryError]
     position: str
     fresh: Freshness
-
-
-class Submitted(NamedTuple):
-    """The outcome of a request's entries, as `Counted`, in the request's order.
-
-    partial: whether refused entries are to be listed.
-    """
-
-    answers: Sequence[EntryAnswer | None]
-    refused: Sequence[EntryError]
-    position: str
-    fresh: Freshness
-    partial: bool
-
-    @property
-    def problems(self) -> list[EntryProblem] | UnsetType:
-        """The refused entries as they are shown, where they are to be listed."""
-        return entry_problems(self.refused) if self.partial else UNSET
 
 
 class ShardEntries(msgspec.Struct, array_like=True):
@@ -122,7 +105,7 @@ def take_header_key(call: Call, entry: Entry | None) -> None:
     entry.key = key
 
 
-async def submit_one(call: Call, board: str, entry: Entry, **fields: str) -> Submitted:
+async def submit_one(call: Call, board: str, entry: Entry, **fields: str) -> Counted:
     """Submit a single entry, as `submit`.
 
     Args:
@@ -138,11 +121,11 @@ async def submit_one(call: Call, board: str, entry: Entry, **fields: str) -> Sub
         raise
 
 
-async def submit(call: Call, *groups: Group, refused: Sequence[EntryError] = ()) -> Submitted:
+async def submit(call: Call, *groups: Group, refused: Sequence[EntryError] = ()) -> Counted:
     """Have entries counted: all or none, or with `partial` those that are valid.
 
     With `ack=replicated` in the query, wait until another region has them. On a ring with shards
-    all or none of those in one shard are counted; `Submitted.refused` names what was not.
+    all or none of those in one shard are counted; `Counted.refused` names what was not.
 
     Args:
         refused: with `partial`, entries that were refused before; they are in no group.
@@ -166,7 +149,12 @@ async def submit(call: Call, *groups: Group, refused: Sequence[EntryError] = ())
         by_place = dict(zip(places, answers, strict=True))
         answers = [by_place.get(at) for at in range(len(places) + len(refused))]
     errors.sort(key=lambda error: error.index)
-    return Submitted(answers, errors, *counted[2:], partial or bool(errors))
+    return counted._replace(answers=answers, refused=errors)
+
+
+def problems_of(call: Call, refused: Sequence[EntryError]) -> list[EntryProblem] | UnsetType:
+    """The refused entries as the answer lists them: with `partial`, or where there are any."""
+    return entry_problems(refused) if refused or call.query.get("partial") else UNSET
 
 
 async def _count(

@@ -11,7 +11,8 @@ which the newest of each agent are kept. Scores go on being counted: a lifted ba
 A ban for ever has the greatest `until_ms`: of two bans at once the longer one stands.
 
 The first agent whose clock passes the end of a ban lifts it (`over`). The lift is a cell, too, and
-equal whichever agent writes it.
+equal whichever agent writes it. Where it meets a longer ban of the same length, which it had not
+seen, that one is written again above it (agent/replica/join.py).
 """
 
 from __future__ import annotations

@@ -351,8 +351,8 @@ def opening(
             if series.name in opens:
                 opens_ms[series.name] = opens[series.name]
             continue
-        begun = series.at(now_ms)
-        if begun is not None and series.after(begun) is None:
+        only = series.window(series.name)  # of `all` and of a season, also when it is over
+        if series.endless or (only is not None and only.start_ms <= now_ms):
             raise Conflict(
                 "board_conflict",
                 f"windows: {series.name!r} has begun before it is added, and board {board!r} has"

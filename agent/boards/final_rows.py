@@ -27,7 +27,6 @@ from agent.crdt.total import NEVER_MS
 
 if TYPE_CHECKING:  # the rules, which a command that verifies a file does without
     from agent.boards.rules.base import Standing
-    from agent.boards.score_encoding import ScoreEncoding
 
 CHUNK_ROWS = 1_000
 CHUNK_BYTES_MAX = 2**20  # unpacked: names of 256 bytes and all numbers are less than half of it
@@ -78,13 +77,6 @@ def standing_digest(member: bytes, standing: Standing | None) -> int:
         return 0
     content = _NUMBERS.pack(standing.score, standing.reached_ms) + member
     return int.from_bytes(blake2b(content, digest_size=32).digest())
-
-
-def tie_of(encoding: ScoreEncoding, standing: Standing) -> int:
-    """What orders equal scores, before the name does; 0 where only the name does."""
-    if not encoding.b:
-        return 0
-    return encoding.composite(0, standing.reached_ms)
 
 
 def salt_of(space: bytes, member: bytes, key: bytes) -> bytes:

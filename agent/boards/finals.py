@@ -26,7 +26,7 @@ kept, and the older one is in force until these agents have certified the newer 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from hashlib import blake2b
 from typing import Literal, NamedTuple, TypeAlias
@@ -191,6 +191,17 @@ class Final:
         certified = {certificate[:2] for _, certificate in self.certificates.values()}
         newest = max((version for version, _ in certified), default=0)
         return sum(version == newest for version, _ in certified) > 1
+
+    @property
+    def hashes(self) -> frozenset[bytes]:
+        """The hashes of all certified versions."""
+        return frozenset(certificate.hash for _, certificate in self.certificates.values())
+
+    def ended(self) -> Final:
+        """What stays once no newer version can be made, as the window's cells were deleted."""
+        newest = max((version for version, _ in self.certificates), default=0)
+        overrides = {key: each for key, each in self.overrides.items() if key[0] <= newest}
+        return replace(self, overrides=overrides) if self.certificates else self
 
     @property
     def excluded(self) -> tuple[str, ...]:

@@ -111,6 +111,7 @@ _CHECKS: dict[Kind, Callable[[Row], bool]] = {
     Kind.ACK: _mark_is_possible,
     Kind.COLLECTED: _mark_is_possible,
     Kind.DEFINITION: lambda row: row.major & 2**32 - 1 <= VERSION_MAX,
+    Kind.INCARNATION: lambda row: len(row.slot) != 9 or row.slot[1] < 128,  # 63 bits, as stored
     Kind.AGENT: lambda row: row.major <= EPOCH_MAX or row.minor == Status.REMOVED,
     Kind.OVERRIDE: lambda row: int.from_bytes(row.slot[1:5]) <= VERSION_MAX,
     Kind.CERTIFICATE: lambda row: int.from_bytes(row.slot[1:5]) <= VERSION_MAX,

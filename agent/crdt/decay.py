@@ -19,8 +19,6 @@ from math import isqrt
 
 FRACTION_BITS = 16
 _GUARD_BITS = 32  # kept below a unit while counts are added up and brought to one time
-# A landmark further ahead of the time of reading is a damaged cell's: no shift may fill the memory.
-_AHEAD_MAX = 64
 _TIME_BITS = 24  # of one half-life: a time is rounded to a 16-millionth of it
 _ONE_BITS = 64
 _ONE = 1 << _ONE_BITS
@@ -84,10 +82,8 @@ class Decay:
         """A count in fine units at the time of `shown`: these add up."""
         if self.half_life_ms is None:
             return count
-        halvings = self.landmark(now_ms) - landmark
-        if halvings < 0:
-            return count << _GUARD_BITS + min(-halvings, _AHEAD_MAX)
-        return count << _GUARD_BITS >> halvings
+        # A landmark that is ahead is that of a clock that was: its count is taken as it is.
+        return count << _GUARD_BITS >> max(0, self.landmark(now_ms) - landmark)
 
     def shown(self, total: int, now_ms: int) -> int:
         """The whole number for a sum of `fine` counts, halves rounded up."""

@@ -5,10 +5,12 @@ value that each slot had afterwards. It stands in the log before its slots, and 
 joins it joins these values as well: it has an increment exactly if it has the record. An agent that
 holds two records of one key takes the later effect out again, space by space, with a
 *compensation*: a constant, the same from every agent. Any subset of the cells that survives
-counts each surviving key once (docs/protocol.md, rules V, O and W).
+counts each surviving key once (docs/protocol.md, rules V, O and W). `quarter` numbers the quarter
+of an hour that the entry's time is in.
 
-    F key inc    (hybrid time, at_ms, [content, generation, [[shape, window, amount, after, ms]]])
-    V key inc    (what it had added, what it had taken away, b"")
+    F key inc          (hybrid time, at_ms,
+                        [content, generation, [[shape, window, amount, after, ms]]])
+    V key quarter inc  (amount that the entry added, amount that it took away, b"")
 
 The body is frozen: tests/golden/.
 """
@@ -73,11 +75,15 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, int, tuple[Effect, ...]]).decode
 
 
 class Excess(NamedTuple):
-    """An effect that another record of its key has in the same space already."""
+    """An effect that another record of its key has in the same space already.
+
+    at_ms: the time of the entry: a key may be used again for a later one.
+    """
 
     space: bytes
     inc: int
     amount: int
+    at_ms: int
 
 
 def content_of(amount: int, at_ms: int) -> bytes:
@@ -124,8 +130,8 @@ def excess(
         theirs = _by_space(board, other)
         later = max((one[1].hlc, one[0]), (other[1].hlc, other[0]))[1]
         for space in own.keys() & theirs.keys():
-            amount = (own if later == one[0] else theirs)[space]
-            effects.append(Excess(space, later, amount))
+            amounts, record = (own, one[1]) if later == one[0] else (theirs, other[1])
+            effects.append(Excess(space, later, amounts[space], record.at_ms))
     return sorted(set(effects))
 
 

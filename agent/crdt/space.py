@@ -12,12 +12,14 @@ tests/golden/.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import NamedTuple
 
 from agent.errors import Malformed
 from agent.limits import WINDOW_BYTES_MAX
 
 NO_SHAPE = bytes(8)
+SPACES_KEPT = 4096  # of the last ones their forms: a batch of rows has few
 BOARD_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 _OWN_NAME = re.compile(r"~[a-z0-9._-]{1,63}")
 
@@ -31,6 +33,7 @@ class Space(NamedTuple):
     window: str
 
 
+@lru_cache(SPACES_KEPT)
 def encode_space(space: Space) -> bytes:
     """The canonical bytes of a space.
 
@@ -53,6 +56,7 @@ def encode_space(space: Space) -> bytes:
     return bytes([len(board)]) + board + space.generation.to_bytes(4) + space.shape + window
 
 
+@lru_cache(SPACES_KEPT)
 def decode_space(data: bytes) -> Space | None:
     """Decode a space; None if it is not of this version's form.
 

@@ -95,7 +95,9 @@ def with_registers(total: Total | None, before: bytes, after: bytes, *, new: boo
     `new`: whether a cell came with it that was not there.
     """
     harmonic, zeros = hyperloglog.change(before, after)
-    score, reached_ms, _, slots = total or _NO_ACTORS
+    if total is None or total.reached_ms == NEVER_MS:  # other cells don't count beside registers
+        total = _NO_ACTORS
+    score, reached_ms, _, slots = total
     return total_with((score + harmonic, reached_ms + zeros, False, slots + (2 if new else 0)))
 
 

@@ -253,9 +253,8 @@ class Certifier:
             )
             self._attend.update(certified)
             self._certificates_read = True
-        self._attend |= closed - self._done
-        # Windows whose cells were collected are in no other set.
-        self._attend |= {space for space, window in self._pending.items() if window.fetching}
+        # Windows whose cells were collected meanwhile are among the pending ones alone.
+        self._attend |= (closed - self._done) | self._pending.keys()
 
     # --- steps ------------------------------------------------------------------------------
 
@@ -304,7 +303,7 @@ class Certifier:
                 return False
             case Wait():
                 _note_wait(window, final, state, space)
-                if not gets_final(space, state):
+                if final.in_force is None and not gets_final(space, state):
                     self._pending.pop(space, None)
                 return False
         return await self._take(action, space, window, state)
@@ -332,7 +331,8 @@ class Certifier:
                     digest_sum = window.begin_sum(state)
                     summed = await self._copies.sum_of(placed, state)
                     digest_sum.read(summed.total, summed.lsn)
-                case CopyStandings(digest=digest):
+                case CopyStandings(digest=digest, final=final):
+                    await self._copies.discard(space, final.hashes)  # copies of former digests
                     copied = await self._copies.make(action)
                     window.copied = {} if copied is None else {digest: copied}
                     return copied is not None

@@ -30,7 +30,7 @@ from agent.finals.steps import Copied, CopyStandings
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
-from agent.store.finals import Held, final_in, hashes_of, held_late, held_of, rows_of
+from agent.store.finals import Held, chunk_of, final_in, hashes_of, held_late, held_of, rows_of
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -103,7 +103,9 @@ class Copies:
         """
         fetched = Fetched(space, certificate, self._queue.state.erased)
         for number in range(fetched.last + 1):
-            chunk = await self._fetch(space, certificate.hash, number)
+            here = partial(chunk_of, space=space, hash_=certificate.hash, number=number)
+            chunk = await self._readers.read(here)  # of a fetch that was cut
+            chunk = chunk or await self._fetch(space, certificate.hash, number)
             if chunk is None:
                 return False
             try:
@@ -160,7 +162,11 @@ class Copies:
             await self._readers.flush()
             self._bans = state.bans
         listed = await self._readers.read(
-            lambda snapshot: [held for held in held_late(snapshot) if _in_force(snapshot, held)]
+            lambda snapshot: [
+                held
+                for held in held_late(snapshot)
+                if not state.marks.collects(held.space) and _in_force(snapshot, held)
+            ]
         )
         for space in self.late.keys() - {held.space for held in listed}:
             del self.late[space]  # another version is in force now
@@ -223,7 +229,7 @@ def copied_parts(
         part = numbers[start : start + at_once]
         chunks = tuple((number, pack_chunk([*islice(rows, chunk_rows)])) for number in part)
         whole = members if part[-1] == numbers[-1] else None
-        yield StoreFinalChunks(space, hash_, chunks, erased, whole, lsn=lsn)
+        yield StoreFinalChunks(space, hash_, chunks, erased, whole, lsn=lsn, bans=copy.state.bans)
 
 
 class Fetched:

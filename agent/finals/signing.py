@@ -7,7 +7,6 @@ signs. Nothing follows from the public key about a secret that is random.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from hashlib import sha256
 
 from cryptography.exceptions import InvalidSignature
@@ -34,12 +33,6 @@ class Signer:
         """The last line of an export whose first line is `header`, without its end."""
         signature = self._key.sign(SIGNED_PREFIX + header)
         return EndLine(rows, name_of_key(self.public_key), self.public_key.hex(), signature.hex())
-
-
-@lru_cache(8)
-def signer_of(secret: bytes, ring: str) -> Signer:
-    """Derive the signer from a secret of the ring."""
-    return Signer(secret, ring)
 
 
 def name_of_key(public_key: bytes) -> str:

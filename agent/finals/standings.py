@@ -21,7 +21,6 @@ from agent.boards.final_rows import (
     FinalRow,
     ranked_rows,
     standing_digest,
-    tie_of,
 )
 from agent.boards.rules.base import Standing
 from agent.replica.state import State
@@ -120,7 +119,7 @@ class Ordered:
             total += standing_digest(name, standing)
             if not state.bans.hides(name, board):
                 members += 1
-                tie = tie_of(encoding, standing)
+                tie = encoding.composite(0, standing.reached_ms)
                 row = (standing.score, tie, standing.reached_ms, name)
                 db.execute("INSERT INTO rows VALUES (?, ?, ?, ?)", row)
         db.execute("COMMIT")

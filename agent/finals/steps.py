@@ -7,9 +7,10 @@ certifier carries its answer out over readers and the commit queue, the simulato
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_blockers import Waits, waits_of
 from agent.boards.final_rows import SUM_MODULUS
@@ -79,6 +80,7 @@ class PendingWindow:
 
     sum: None until the window is settled.
     copied: digest -> the copy that was made of it.
+    bans: those of the digest that this agent has said.
     state: how far this agent was with it when it was last looked at.
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
@@ -87,6 +89,7 @@ class PendingWindow:
 
     sum: DigestSum | None = None
     copied: dict[bytes, Copied] = field(default_factory=dict)
+    bans: Bans | None = None
     state: str = "closed"
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
@@ -192,6 +195,7 @@ def next_action(
         promises: whether this agent may say anything now: its clock is right.
         has_shards: whether the ring has others: then a certificate says what orders the rows.
     """
+    final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
     if placed is not None and promises and may_say(space, final, state):
         if key is None:
@@ -202,16 +206,14 @@ def next_action(
         ):
             return SumStandings(placed)
         else:
-            digest = digest_now(placed, final, state, key, pending.sum.total)
+            digest, state = _digest_to_say(placed, final, state, key, pending)
     hashes = {of: copy.hash for of, copy in pending.copied.items()}
     step = next_step(final, state.agent, state.ring.names(), digest, hashes, held)
     match step:
         case Step.WAIT:
             return Wait()
         case Step.DONE:
-            return Finish(
-                frozenset(certificate.hash for _, certificate in final.certificates.values())
-            )
+            return Finish(final.hashes)
         case Step.FETCH:
             assert final.in_force is not None
             return FetchRows(final.in_force)
@@ -235,7 +237,26 @@ def next_action(
             return Say(step, mark, certificate)
         case Step.SAY | Step.FREEZE:
             assert digest is not None
+            pending.bans = state.bans
             return Say(step, mark_of_digest(step, space, final, state, digest, pending))
+
+
+def _digest_to_say(
+    placed: BoardWindow, final: Final, state: State, key: bytes, pending: PendingWindow
+) -> tuple[bytes, State]:
+    """The digest of the standings, and the state with the bans that it was made with.
+
+    Once all agents have said the same digest, its bans stay: later ones are shown beside the final.
+    Else bans that come faster than standings are copied would put it off for ever.
+    """
+    assert pending.sum is not None
+    if pending.bans is not None:
+        then = replace(state, bans=pending.bans)
+        agreed = digest_now(placed, final, then, key, pending.sum.total)
+        said = [final.said(Kind.DIGEST, name) for name in final.required(state.ring.names())]
+        if said.count(agreed) == len(said):
+            return agreed, then
+    return digest_now(placed, final, state, key, pending.sum.total), state
 
 
 def mark_of_digest(

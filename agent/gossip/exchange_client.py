@@ -78,7 +78,8 @@ class ExchangeClient:
         if reply.chunk is not None:
             vv = exchange.vector_of(reply, view)
             await peers.queue.submit(Merge(link.name, reply.chunk, vv, peers.now_ms()))
-            link.head = link.head or (reply.chunk.head and vv is not None)
+            if reply.chunk.head and vv is not None:
+                link.log_read = link.log
         sent, received = len(exchange.rows_in(request.push)), len(exchange.rows_in(reply.chunk))
         logger.debug("exchange_made", peer=link.name, rows_sent=sent, rows_received=received)
         return request, reply

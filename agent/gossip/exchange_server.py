@@ -17,10 +17,9 @@ from agent.gossip.peer_call import CONTENT_TYPE
 from agent.gossip.peers import Peers
 from agent.replica import exchange
 from agent.replica.admission import Callers, confirmation, is_copy
-from agent.replica.exchange import ChunkLimits
+from agent.replica.exchange import NO_BOOT, ChunkLimits
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Fence
-from agent.replica.state import NO_BOOT
 
 logger = structlog.get_logger()
 
@@ -113,7 +112,8 @@ class ExchangeServer:
                 "other_ring",
                 f"this agent is of ring {config.ring.name!r}, the caller of {call.ring!r}",
             )
-        if is_copy(state, sender):
+        # One that only asks whether it may start has not begun, and will be refused.
+        if call.kind == Kind.EXCHANGE and is_copy(state, sender):
             self._peers.met_copy(sender.inc, "")
         now_s, confirms = asyncio.get_running_loop().time(), call.kind == Kind.CONFIRM
         self._callers.admit(state, sender, call.number, now_s, confirms=confirms)

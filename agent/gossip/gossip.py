@@ -77,8 +77,10 @@ class Gossip:
         state, peers = self._queue.state, self._peers
         try:
             peers.unmet_seeds = self._seeds - self._seeds_met - self._own_urls
+            # All agents may have one list of seeds.
+            founds_ring = self._seeds <= {peers.config.advertise}
             if state.has_caught_up(
-                peers.logs_read(), founds_ring=not self._seeds, met_seeds=not peers.unmet_seeds
+                peers.logs_read(), founds_ring=founds_ring, met_seeds=not peers.unmet_seeds
             ):
                 await self._queue.submit(CaughtUp())
             me = state.ring.agents.get(state.agent)
@@ -110,12 +112,14 @@ class Gossip:
             for link in self._peers.links.values()
             if link.url in names
         )
-        for url in self._seeds - (set() if alone else self._seeds_met):
+        met = set() if alone else self._seeds_met
+        for url in self._seeds - state.ring.former_urls() - met:
             names.setdefault(url, "")
         me = state.ring.agents.get(state.agent)
         if me is not None:  # another agent may answer there: see _check_own_state
             names.setdefault(me.url, "")
-        for url in self._own_urls:
+        # A name for several agents, a load balancer's say, leads elsewhere at the next call.
+        for url in {self._peers.config.advertise} if alone else self._own_urls:
             names.pop(url, None)
         self._peers.links = {
             url: self._peers.links.get(url) or PeerConnection(url, name, began=now)

@@ -7,12 +7,14 @@ cell and only moves on, so a restart goes on where it was.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from functools import partial
+from itertools import chain
 
 import structlog
 
 from agent.crdt.member_status import Status
-from agent.errors import Conflict, Indefinite, Refused
+from agent.errors import Conflict, Indefinite, Refused, StoreError
 from agent.gossip.peers import Peers
 from agent.replica.departure import Departure, Phase, current, next_phase, removing
 from agent.replica.exchange import PeerView
@@ -20,6 +22,7 @@ from agent.replica.membership import Ring
 from agent.replica.ring_changes import ChangeAgent
 from agent.replica.state import State
 from agent.store.committer import Commit
+from agent.store.finals import finals_lacking
 
 logger = structlog.get_logger()
 
@@ -39,6 +42,9 @@ class Leaving:
         self._begun = asyncio.Event()
         self._ring: Ring | None = None
         self._departure: Departure | None = None  # once writes are no longer accepted
+        # The finals whose rows some peer has not fetched yet, by window, with these peers' names.
+        # Peers fetch no rows from a removed agent. None: not looked for yet.
+        self._finals: dict[bytes, list[str]] | None = None
         self.phase: Phase | None = None
         self._look(peers.state)
 
@@ -111,13 +117,20 @@ class Leaving:
 
     def lacking(self) -> dict[str, int | None]:
         """The peers that this agent waits for, and how many rows each lacks."""
-        return current(self._departure, self._peers.state).lacking(*self._heard())
+        lacking = current(self._departure, self._peers.state).lacking(*self._heard())
+        for name, finals in Counter(chain.from_iterable((self._finals or {}).values())).items():
+            lacking[name] = (lacking.get(name) or 0) + finals
+        return lacking
 
     def _heard(self) -> tuple[dict[str, PeerView], set[str]]:
         """(what each peer holds, the peers that know that this agent was removed)."""
         names = [peer.name for peer in self._peers.others()]
         links = {name: self._peers.link_of(name) for name in names}
         informed = {name for name, link in links.items() if link is not None and link.knows_removal}
+        if informed and self.phase == Phase.REMOVING:
+            # Peers that are down hear of the removal from the others. They may have been removed
+            # themselves: this agent would not learn that any more, and wait for them for ever.
+            names = [name for name, link in links.items() if link and link.state != "down"]
         return {name: self._peers.view_of(name) for name in names}, informed
 
     async def run(self) -> None:
@@ -127,7 +140,7 @@ class Leaving:
         while self._peers.queue.clients_wait:  # noqa: ASYNC110 -- taken before; what follows is not
             await asyncio.sleep(LOOK_S)
         while (phase := self._next_phase()) != Phase.LEFT:
-            if phase != self.phase:
+            if phase != self.phase and await self._finals_are_handed_over():
                 await self._say_removed()
             await asyncio.sleep(LOOK_S)
         self.phase = Phase.LEFT
@@ -140,6 +153,18 @@ class Leaving:
         self._peer_stays()  # for its alarm
         self._departure = current(self._departure, state)
         return next_phase(self._departure, state, *self._heard())
+
+    async def _finals_are_handed_over(self) -> bool:
+        """Whether every peer has the rows of the finals that are here."""
+        names = [peer.name for peer in self._peers.others()]
+        try:
+            self._finals = await self._peers.readers.read(
+                partial(finals_lacking, names=names, spaces=self._finals)
+            )
+        except StoreError as error:  # the next look does it
+            logger.warning("leaving_waits", error=str(error))
+            return False
+        return not self._finals
 
     async def _say_removed(self) -> None:
         change = ChangeAgent(self._peers.state.agent, Status.REMOVED)

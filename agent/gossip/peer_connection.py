@@ -47,7 +47,7 @@ class PeerConnection(Endpoint):
     diverged: how often in a row it claimed the same writes as I and had other cells.
     logged_error: why calls fail, as it was logged last; empty once one succeeded again.
     knows_removal: whether it has refused this agent as a removed one.
-    head: whether I have read its log to the end since this process began.
+    log_read: the log that I have read to the end since this process began.
     rows_left: how many entries of its log are unread; None before its first chunk.
     rows_behind: how many of my log entries it has not confirmed; None if unknown.
     cursor: how far I have read its log; None before its first chunk. Both are as of the last
@@ -62,7 +62,7 @@ class PeerConnection(Endpoint):
     told_ms: int | None = None
     alarms: Sequence[str] = ()
     diverged: int = 0
-    head: bool = False
+    log_read: int = 0
     rows_left: int | None = None
     rows_behind: int | None = None
     cursor: Cursor | None = None
@@ -88,6 +88,11 @@ class PeerConnection(Endpoint):
     def has_diverged(self) -> bool:
         """Whether it has other cells for the same writes: then a fast scrub begins."""
         return self.diverged >= DIVERGED_TIMES
+
+    @property
+    def has_read(self) -> bool:
+        """Whether I have read its log to the end since this process began."""
+        return bool(self.log) and self.log_read == self.log
 
     @property
     def state(self) -> str:

@@ -15,6 +15,7 @@ from cachetools import LRUCache
 
 from agent.config import Config
 from agent.crdt.cell import Key
+from agent.crdt.member_status import Status
 from agent.errors import Conflict, Forbidden
 from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
@@ -235,7 +236,7 @@ class Peers:
                 while not any(
                     self.holds(agent.name, inc, seq)
                     for agent in self.others()
-                    if agent.region != region
+                    if agent.region != region and agent.status == Status.ACTIVE
                 ):
                     await self._heard.wait()
         except TimeoutError:
@@ -253,7 +254,7 @@ class Peers:
 
     def logs_read(self) -> set[str]:
         """The agents whose logs were read to the end since this process began."""
-        return {link.name for link in self.links.values() if link.head}
+        return {link.name for link in self.links.values() if link.has_read}
 
     def heard_clock(self, agent: str, its_ms: int, took_ms: int) -> int:
         """Note what a peer's clock showed; returns how far it is ahead of this machine's."""

@@ -27,6 +27,7 @@ logger = structlog.get_logger()
 
 FOLDER = "snapshots"
 KEPT_S = 600.0  # a snapshot is offered for so long, and kept for so long after it was last read
+READING_S = 30.0  # since a part was read: its reader is still there
 RETRY_S = 30.0  # after one could not be made
 ROOM_FACTOR = 2  # an uncompressed copy is there for a moment as well
 
@@ -129,8 +130,12 @@ class SnapshotServer:
             return pack([0, b""])
         snapshot.read_s = asyncio.get_running_loop().time()
         data = await asyncio.to_thread(_read_at, snapshot.path, offset, min(length, PART_BYTES_MAX))
-        self._note(call.sender.agent, snapshot, offset + len(data or b""))
-        return pack([snapshot.size if data is not None else 0, data or b""])
+        if data is None:
+            if not snapshot.path.exists():  # the caller asks for another one, which is made then
+                self._snapshot = None
+            return pack([0, b""])
+        self._note(call.sender.agent, snapshot, offset + len(data))
+        return pack([snapshot.size, data])
 
     def _note(self, name: str, snapshot: _Snapshot, offset: int) -> None:
         """Note how far a new agent has read the snapshot."""
@@ -145,7 +150,10 @@ class SnapshotServer:
         """The snapshot to offer to a new agent that has begun to read `has`."""
         snapshot = self._snapshot
         now = asyncio.get_running_loop().time()
-        if snapshot is None or (snapshot.id != has and now - snapshot.made_s > KEPT_S):
+        if snapshot is None:
+            return None
+        is_read = now - snapshot.read_s < READING_S  # another one would take it from its reader
+        if snapshot.id != has and not is_read and now - snapshot.made_s > KEPT_S:
             return None
         snapshot.read_s = now
         return snapshot
@@ -195,7 +203,7 @@ class SnapshotServer:
 
 
 def _read_at(path: Path, offset: int, length: int) -> bytes | None:
-    """Read bytes of a file; None where the file is missing, or ends before them."""
+    """Read bytes of a file; None where the file is missing, or no file is so large."""
     try:
         handle = os.open(path, os.O_RDONLY)
         try:

@@ -7,10 +7,11 @@ one when it is complete; until then the meta says what the old set includes.
 
 from __future__ import annotations
 
+from agent.boards.rules.base import Standing
 from agent.crdt.fingerprint import is_value
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.total import NEVER_MS
-from agent.projection.expected import Members
+from agent.projection.expected import Members, scored
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
 from agent.projection.schedule import Schedule
@@ -74,9 +75,7 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
 
     stored = snapshot.slots_of(placed.space, SKETCH_MEMBER)
     slots = [cell for cell in stored if is_value(cell[1])]
-    pairs: list[bytes] = []
-    clamped = 0
-    for member, score in placed.board.scoring.top(slots, filling.at_ms, hidden):
-        clamped += score > placed.encoding.score_limit
-        pairs += (b"%d" % placed.encoding.composite(score, NEVER_MS), member)
+    top = placed.board.scoring.top(slots, filling.at_ms, hidden)
+    standings = ((member, Standing(score, NEVER_MS)) for member, score in top)
+    pairs, clamped = scored(snapshot, placed, standings)
     return Members(pairs, [], _END, clamped)

@@ -7,6 +7,7 @@ import math
 import secrets
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 import structlog
@@ -234,10 +235,12 @@ async def _read_start(parts: Parts) -> _Start:
 
 async def go_on(parts: Parts, watermark: Watermark) -> Follower:
     """Follow the log from this agent's own watermark; the metas say which windows are complete."""
-    windows = (await _read_start(parts)).windows
-    expected = windows.of("")
-    fields = await parts.writer.client.hashes([window.meta for window in expected])
     parts.writer.adopt(watermark)
+    # With very many windows both reads take seconds: without a lease another agent would take over.
+    windows = (await parts.writer.keep(partial(_read_start, parts))).windows
+    expected = windows.of("")
+    metas_of = partial(parts.writer.client.hashes, [window.meta for window in expected])
+    fields = await parts.writer.keep(metas_of)
     metas = {window.id: meta for window, meta in zip(expected, fields, strict=True)}
     return await _follower(parts, windows, metas)
 

@@ -28,7 +28,7 @@ from agent.projection.pace import Pace
 from agent.projection.parts import Parts
 from agent.projection.rebuild_requests import RebuildRequests, progress_of
 from agent.projection.server_clock import ServerClock
-from agent.projection.status import BoardState, Counts, Phase, Status
+from agent.projection.status import Counts, Phase, Status
 from agent.projection.window import Clock, WindowId
 from agent.projection.windows import ClockWentBack, MaterialisedWindows
 from agent.ranks.client import RankClient, explain
@@ -171,24 +171,17 @@ class Projector:
             counts=replace(self._parts.counts, batches=self._writer.changes),
         )
 
-    def state_of(self, board: str, window: str) -> BoardState:
-        """Whether the ranks of a window (by its id) can be read, as far as this agent knows.
+    def serves(self, window: WindowId) -> bool:
+        """Whether the ranks of a window can be read, as far as this agent knows.
 
-        A window that is not in Redis is empty. While another agent of the region projects, all
-        windows are READY: only Redis knows better.
+        A window that is not in Redis is empty. While another agent of the region projects, all can
+        be read: only Redis knows better.
         """
-        match self._phase:
-            case Phase.DOWN | Phase.REFUSED:
-                return BoardState.DOWN
-            case Phase.WAITING:
-                return BoardState.READY
-            case Phase.FOLLOWING:
-                assert self._follower is not None
-                windows = self._follower.windows
-                known = windows.find((board, window))
-                if known.served if known is not None else windows.uses(board):
-                    return BoardState.READY
-        return BoardState.REBUILDING
+        if self._phase != Phase.FOLLOWING or self._follower is None:
+            return self._phase == Phase.WAITING
+        windows = self._follower.windows
+        known = windows.find(window)
+        return windows.uses(window[0]) if known is None else known.served
 
     async def wait_for(
         self,
@@ -271,7 +264,7 @@ class Projector:
         return self.rebuild_requests.rebuilds.add(names)
 
     def _includes(self, window: WindowId, lsn: int | None, stamp: tuple[int, int] | None) -> bool:
-        if self.state_of(*window) != BoardState.READY:
+        if not self.serves(window):
             return False
         if self._phase == Phase.WAITING:
             board = self._parts.state().catalog.find(window[0])

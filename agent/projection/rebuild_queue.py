@@ -29,6 +29,7 @@ class RebuildQueue:
         self._clock = clock
         self._fillings: deque[Filling] = deque()
         self._uncounted: deque[Filling] = deque()
+        self._refreshed = False  # whether the last slice was of a computed window that is served
 
     def begin(self, window: MaterialisedWindow, *, served: bool) -> None:
         """Add a window; it is filled under a new key."""
@@ -82,15 +83,25 @@ class RebuildQueue:
         """The backfill that goes on next; None where all are ready or wait for memory.
 
         Windows that are not served and computed windows go first, in turns. The others go one after
-        the other, so that at most one of them uses memory twice.
+        the other, so that at most one of them uses memory twice; and one slice after each of a
+        refresh, as computed windows may be refreshed without end.
         """
+        turn_of_others, self._refreshed = self._refreshed, False
+        if turn_of_others and (stale := self._next_stale()) is not None:
+            return stale
         for _ in range(len(self._fillings)):
             filling = self._fillings[0]
             self._fillings.rotate(-1)
             if self._can_go_on(filling) and (not filling.served or filling.refreshes):
+                self._refreshed = filling.refreshes
                 return filling
-        served = filter(self._can_go_on, self._fillings)
-        return min(served, key=lambda filling: not filling.after, default=None)
+        return self._next_stale()
+
+    def _next_stale(self) -> Filling | None:
+        """Of the windows that are served from an older set, one that was begun, or the first."""
+        stale = [each for each in self._fillings if each.served and not each.refreshes]
+        can_go_on = filter(self._can_go_on, stale)
+        return min(can_go_on, key=lambda filling: not filling.after, default=None)
 
     def _can_go_on(self, filling: Filling) -> bool:
         return not filling.ready and not self.memory.waits(filling.id)

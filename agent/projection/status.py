@@ -18,14 +18,6 @@ class Phase(StrEnum):
     DOWN = "down"  # Redis does not answer
 
 
-class BoardState(StrEnum):
-    """Whether the ranks of a board's window can be read from Redis."""
-
-    READY = "ready"
-    REBUILDING = "rebuilding"
-    DOWN = "down"
-
-
 @dataclass(slots=True)
 class Counts:
     """What the projector has done since it started; agent/api/metrics.py says what they mean."""

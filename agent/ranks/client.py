@@ -120,6 +120,7 @@ class RankClient:
             client_name="tallyring",
             **keepalive,
         )
+        pool.make_connection()  # type: ignore[no-untyped-call]  # raises where an option is unknown
         pool.renewal = self.renewal
         if servers.kind or replica:
             settings = pool.connection_kwargs

@@ -8,10 +8,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
+
+Time = TypeVar("Time", int, str)  # ms since 1970, or RFC 3339
 
 # The hash tag of each shard. The slots of the first 2, 4, 8, ... are spread evenly over a cluster.
 # fmt: off
@@ -241,10 +243,10 @@ def least_vv(one: Mapping[int, int], other: Mapping[int, int]) -> dict[int, int]
 
 
 def least_as_of(
-    one: Mapping[str, int | None], other: Mapping[str, int | None]
-) -> dict[str, int | None]:
+    one: Mapping[str, Time | None], other: Mapping[str, Time | None]
+) -> dict[str, Time | None]:
     """By region, the earlier of both times; None where one is not known."""
-    earlier: dict[str, int | None] = {}
+    earlier: dict[str, Time | None] = {}
     for region in sorted({*one, *other}):
         first, second = one.get(region), other.get(region)
         earlier[region] = None if first is None or second is None else min(first, second)

@@ -50,7 +50,13 @@ class RankStore:
             replica = config.redis.read == "replica"
             shard = config.served[0]
             return cls(url, config.redis.timeout_s, embedded, shard, replica=replica)
-        except ValueError as error:  # from redis-py: a port that is no number, an unknown option
+        except (ValueError, TypeError) as error:  # from redis-py
+            if "integer" in str(error):  # where a password has a slash, a part of it is the "port"
+                raise ConfigError(
+                    "redis.url",
+                    "can't be used: its port is no number",
+                    hint="in a password / is written as %2F, # as %23, ? as %3F and @ as %40",
+                ) from None
             raise ConfigError("redis.url", f"can't be used: {error}") from error
 
     async def run(self) -> None:

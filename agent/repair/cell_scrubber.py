@@ -48,6 +48,7 @@ DIVERGED_WAIT_S, DIVERGED_WAIT_MAX_S = 10.0, 600.0  # between fast passes with t
 FIRST_RECOUNT_S = 600.0  # after the start, unless `repair.recount_s` is less
 CHECK_S = 0.5  # between two checks for a diverged peer or a recount that is due
 PAGE_COST_CELLS = 50  # the least that a page counts for the pace
+WAL_BYTES_MAX = 2**30  # SQLite's write-ahead log while a recount reads
 LOGGED_MAX = 20  # differences of one recount
 DROP_CELLS = 20  # in one transaction: it reads all cells of each one's member
 
@@ -283,12 +284,19 @@ class CellScrubber:
         """Compute all sums from the cells, at the fast pace; changes nothing.
 
         Raises:
-            StoreError: the file can't be read, or the agent is stopping.
+            StoreError: the file can't be read or changes too fast, or the agent is stopping.
         """
         per_s = self._settings.fast_cells_per_s
 
         def pause(cells: int) -> None:
-            if self._stopping.wait(cells / per_s):
+            """Rest. SQLite keeps all that is written meanwhile, so less while that is much."""
+            kept = self.readers.store.wal_bytes
+            if kept > WAL_BYTES_MAX:
+                raise StoreError(
+                    f"the sums were not recounted: {kept >> 20} MiB were written meanwhile, the"
+                    " limit; it is tried again later, or by an operator at a quieter time"
+                )
+            if self._stopping.wait(0 if kept > WAL_BYTES_MAX // 8 else cells / per_s):
                 raise StoreError("the agent is stopping")
 
         def read(snapshot: SqliteSnapshot) -> Recount:

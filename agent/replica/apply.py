@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 
 from agent.boards.rules.base import ReadSet
 from agent.crdt.slot import Kind
+from agent.errors import Refused
 from agent.replica.final_marks import with_late
 from agent.replica.operation import Answer, Operation
 from agent.replica.state import Outcome, State, WorkingSet
@@ -53,5 +54,10 @@ def apply(
     reads = read_set(state, operations, now_ms)
     own_seq = state.seq + reads.keyed + 1
     batch = WriteBatch(state, load(reads), now_ms, own_seq, sorted(reads.incs), records_max, load)
-    answers = [answer for operation in operations for answer in operation.apply_all(batch)]
+    answers: list[Answer] = []
+    for operation in operations:
+        given = operation.apply_all(batch)
+        if operation.from_client and not all(isinstance(answer, Refused) for answer in given):
+            batch.accepted = True
+        answers += given
     return with_late(batch.outcome(), batch.loaded), answers

@@ -43,6 +43,9 @@ class Boot(NamedTuple):
     nonce: int
 
 
+NO_BOOT = Boot(0, 0)
+
+
 @dataclass(frozen=True, slots=True)
 class Sender:
     """Who sends a message: the agent's name, its incarnation, log and process."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from agent.boards import erasures
+from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import Erasures
 from agent.boards.final_rows import standing_digest, without_names
@@ -124,10 +125,12 @@ class StoreFinalChunks(StoreOperation):
     members: int | None = None
     late: bool = False
     lsn: int | None = None
+    bans: Bans | None = None
 
     def compared_with(self, state: State) -> StoreFinalChunks:
         """The operation as of now: with `late`, and without names that were erased meanwhile."""
         late = self.late or (self.lsn is not None and changed_since(state, self.space, self.lsn))
+        late = late or (self.bans is not None and self.bans is not state.bans)
         chunks = self.chunks
         if self.erased is not state.erased:
             closed = state.erased.closed

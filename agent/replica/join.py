@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from agent.boards.bans import BY_ITSELF, ban_in, ban_of
+from agent.boards.finals import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
-from agent.boards.windows.record_buckets import record_groups
+from agent.boards.windows.record_buckets import compensation_slot, record_groups
 from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
 from agent.crdt.cell import Row, row_of
 from agent.crdt.idempotency_record import Effect, space_of
@@ -22,11 +24,11 @@ from agent.crdt.slot import (
     incarnation_of,
     is_of_key,
     key_in,
-    slot_of_key,
     slot_of_replica,
 )
-from agent.crdt.space import RING_SPACE, decode_space, is_own
+from agent.crdt.space import MARKS_SPACE, RING_SPACE, decode_space, is_own
 from agent.crdt.total import Total, grown, more_cells, of_results, with_registers, with_result
+from agent.limits import INT64_MAX
 from agent.replica.exchange import Boot
 from agent.replica.membership import Cause
 from agent.replica.write_batch import WriteBatch
@@ -47,7 +49,7 @@ class Join:
         batch = self.batch
         state = batch.state
         if batch.keeps_out(row):
-            return row.slot[0] == _RECORD and self._count_late(row)
+            return row.slot[0] == _RECORD and self._count_late(row, self.join)
         if not is_possible(row):
             return self.set_aside(row)
         own = row.inc == state.inc and not state.retired_because
@@ -60,7 +62,7 @@ class Join:
             if own:
                 batch.retire(Cause.COPY, "another process wrote the same write with another value")
         if current is not None and row[3:6] <= current[3:6]:
-            return False
+            return self._ban_again(row, current)
         if row.seq <= state.vv.get(row.inc, 0):
             batch.alarms.covered_changed += 1
             if own:
@@ -70,13 +72,16 @@ class Join:
             batch.retire(Cause.BEHIND, "a peer holds a greater slot of it than this file")
         batch.put(row)
         self._follow(row, current, self.join)
+        self._ban_again(current, row)
         return True
 
     def adopt(self, row: Row) -> bool:
         """Join a row as this agent's own write. Returns whether it changed the state."""
         batch = self.batch
-        if row.space == RING_SPACE or batch.keeps_out(row):
+        if not is_importable(row):
             return False
+        if batch.keeps_out(row):
+            return row.slot[0] == _RECORD and self._count_late(row, self.adopt)
         if not is_possible(row):
             return self.set_aside(row)
         current = batch.row(row[:3])
@@ -137,6 +142,8 @@ class Join:
     def _follow(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
         """Write what follows from a row joined over `current`; `take` joins what it implies."""
         kind = row.slot[0]
+        if kind in (Kind.HLL, Kind.SKETCH):
+            self._know(int.from_bytes(row.slot[1:9]))
         if is_own(row.space):
             self._follow_own(row)
         elif kind in TALLIED_KINDS:
@@ -147,6 +154,12 @@ class Join:
             self._advance_clock(row.major)
         elif kind == _RECORD:
             self._follow_record(row, current, take)
+
+    def _know(self, inc: int) -> None:
+        """Note the incarnation of a sketch: after an import the ring's cells may not name it."""
+        seen = self.batch.state.seen
+        if inc not in seen and inc <= INT64_MAX:
+            self.batch.state = replace(self.batch.state, seen={**seen, inc: 0})
 
     def _follow_record(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
         """Join the slots that a record names: an agent that has a record has what it did (rule V).
@@ -183,11 +196,25 @@ class Join:
         if hlc != batch.state.hlc:
             batch.state = replace(batch.state, hlc=hlc)
 
-    def _count_late(self, row: Row) -> bool:
+    def _ban_again(self, ban: Row | None, lift: Row) -> bool:
+        """Write a ban again that was lifted because a shorter one of another region ended.
+
+        The lift had not seen it. Every agent that meets both writes the same. Returns whether this
+        one did.
+        """
+        if ban is None or ban_in(lift) is None or ban.major + 1 != lift.major:
+            return False
+        ended = ban_of("", lift.value)
+        if ended.on or ended.by != BY_ITSELF or ban.minor <= ended.at_ms:
+            return False
+        self.batch.write(lift.key, (lift.major + 1, ban.minor, ban.body))
+        return True
+
+    def _count_late(self, row: Row, take: Callable[[Row], bool]) -> bool:
         """Count the slots of a record that came after the records of its time were deleted."""
         if self.batch.state.erased.forbids(row):
             return False
-        changed = [self.join(slot) for slot in counters_of(row)]
+        changed = [take(slot) for slot in counters_of(row)]
         self.batch.alarms.late_facts += any(changed)
         return any(changed)
 
@@ -200,20 +227,33 @@ class Join:
         key, inc = key_in(row.slot)
         groups = record_groups(space.board, row.member, key, record.at_ms, space.generation)
         others = [other for other in batch.records(groups) if other != (inc, record)]
-        for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
-            cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
+        for place, loser, amount, at_ms in idempotency_record.excess(
+            space.board, (inc, record), others
+        ):
+            cell = (place, row.member, compensation_slot(key, loser, at_ms))
             if not batch.state.marks.collects(place) and batch.value(cell) is None:
                 batch.write(cell, idempotency_record.compensation(amount))
                 self.update_total(batch.rows[cell], None)
 
     def _retract_siblings(self, row: Row) -> None:
         """Take a result back in the windows that its retraction did not know of."""
-        placed = self.batch.state.catalog.placed(row.space)
-        if placed is None:
+        space = decode_space(row.space)
+        if space is None:
             return
-        windows = self.batch.writer().routing(placed.board).at(row.minor)
+        board = self.batch.state.catalog.find(space.board)
+        if board is None or board.definition is None or board.generation != space.generation:
+            return
+        windows = self.batch.writer().routing(board).at(row.minor)
         for window in (*windows.open, *windows.closed):
             self.retract(window.space, row.member, row.slot[1:], row.minor)
+
+
+def is_importable(row: Row) -> bool:
+    """Whether a removed agent's file brings such a cell: none of the ring, nor of finals.
+
+    The rows of a final would not come with its certificate.
+    """
+    return row.space != RING_SPACE and not (row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS)
 
 
 def counters_of(row: Row) -> list[Row]:

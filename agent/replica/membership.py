@@ -147,6 +147,10 @@ class Ring:
         """The agents that are not removed, but one."""
         return [agent for agent in self.active() if agent.name != name]
 
+    def former_urls(self) -> set[str]:
+        """The URLs of removed agents at which no other agent is now."""
+        return {agent.url for agent in self.agents.values()} - {each.url for each in self.active()}
+
     def stays_without(self, name: str, region: str = "") -> bool:
         """Whether an agent has a peer that does not leave as well; if wanted, in one region.
 

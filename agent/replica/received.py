@@ -12,7 +12,7 @@ from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
 from agent.crdt.fingerprint import Change
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, slot_of_replica
-from agent.crdt.space import decode_space, is_own
+from agent.crdt.space import BANS_SPACE, decode_space, is_own
 from agent.limits import CLOCK_OFF_MS, COMMITS_MAX
 from agent.replica import exchange
 from agent.replica.exchange import Chunk, Reading, Times, VersionVector
@@ -47,8 +47,10 @@ class _FromPeer(_Rows):
 
     def writes(self, state: State) -> bool:
         """Whether joining these rows makes this agent write cells of its own."""
-        causes = (row.slot[0] in _CAUSES_WRITES or not is_possible(row) for row in self.received)
-        return any(causes)
+        return any(
+            row.slot[0] in _CAUSES_WRITES or row.space == BANS_SPACE or not is_possible(row)
+            for row in self.received
+        )
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """What joining the rows reads."""
@@ -81,6 +83,13 @@ class Merge(_FromPeer):
             return Merged(False, 0)
         join = Join(batch, self.peer).join
         changed = sum([join(row) for row in chunk.rows])
+        if (
+            not chunk.head
+            and state.caught_up
+            and not state.ring.with_rows(batch.rows.values()).peers_of(state.agent)
+        ):
+            # Who else is in the ring may come later: alone, this agent would agree with itself.
+            batch.state = replace(batch.state, caught_up=False)
         moved = Reading(self.peer, exchange.advanced(chunk, read_to))
         if moved != reading:
             cursors = read_further(batch.state.cursors, chunk.log, moved)

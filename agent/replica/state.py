@@ -13,12 +13,11 @@ from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
 from agent.crdt.total import Total
-from agent.replica.exchange import Boot, Reading, Times, VersionVector
+from agent.replica.exchange import NO_BOOT, Boot, Reading, Times, VersionVector
 from agent.replica.membership import Retirement, Ring
 
 # A log is renewed with each incident; a reader keeps its place in the newest ones of each agent.
 LOGS_OF_AGENT_MAX = 8
-NO_BOOT = Boot(0, 0)
 _OWN = {MARKS_SPACE: "marks", BANS_SPACE: "bans", ERASED_SPACE: "erased"}  # fields of `State`
 ASIDE_KEPT_MAX = 1_000  # impossible values that are named; the others only stored
 
@@ -39,6 +38,8 @@ class State:
     records: how many records are stored.
     marks, bans, erased: what the agents' own spaces say of windows and of members.
     aside: the impossible values that no operator has dismissed yet, at most ASIDE_KEPT_MAX.
+    numbered_lsn: how much of the log `seq` includes: to have that commit is to have all up to here.
+        Not stored.
     touched, touched_floor: the lsns at which closed windows have changed; all others have not
         changed above the floor. Not stored.
     """
@@ -63,6 +64,7 @@ class State:
     marks: RetentionMarks = field(default_factory=RetentionMarks)
     bans: Bans = field(default_factory=Bans)
     erased: Erasures = field(default_factory=Erasures)
+    numbered_lsn: int = -1
     touched: Mapping[bytes, int] = field(default_factory=dict)
     touched_floor: int = 0
     aside: Mapping[Key, Aside] = field(default_factory=dict)
@@ -82,13 +84,15 @@ class State:
 
         Args:
             read: the agents whose logs this process has read to the head.
-            founds_ring: whether it is right that there are no peers: it was given no seeds.
+            founds_ring: whether it is right that there are no peers: it has no seed but itself.
             met_seeds: whether all seeds have answered. Until then a peer must have caught up
                 itself: agents that lost their files at once know nothing of the others.
         """
         names = {peer.name for peer in self.ring.peers_of(self.agent)}
         if self.caught_up or not names <= set(read):
             return False
+        met = {reading.agent for reading in self.cursors.values()}
+        founds_ring = founds_ring and met <= self.ring.agents.keys()
         return founds_ring or (bool(names) and (met_seeds or not names.isdisjoint(self.times)))
 
     def copied(self, space: bytes) -> State:

@@ -17,9 +17,9 @@ from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
 from agent.crdt.total import Total
-from agent.replica.exchange import Boot
+from agent.replica.exchange import NO_BOOT, Boot
 from agent.replica.membership import Cause, Retirement
-from agent.replica.state import NO_BOOT, Alarms, Outcome, State, WorkingSet
+from agent.replica.state import Alarms, Outcome, State, WorkingSet
 
 _RESULT, _RETRACTION, _RECORD = bytes([Kind.RESULT]), bytes([Kind.RETRACTION]), int(Kind.RECORD)
 _GROUPED = frozenset({Kind.RECORD, Kind.RESULT, Kind.RETRACTION})
@@ -36,6 +36,7 @@ class WriteBatch:
     load: reads what was not loaded before, once it is met.
     rows, deleted, totals: what has changed.
     wrote: whether any of the rows is this agent's own.
+    accepted: whether a client's operation was accepted, also if it changed nothing.
     copied: the own spaces of which `state` holds this batch's own copy.
     implied: changed cells whose values follow from records of this batch.
     """
@@ -52,6 +53,7 @@ class WriteBatch:
     totals: dict[MemberKey, Total | None] = field(default_factory=dict)
     alarms: Alarms = field(default_factory=Alarms)
     wrote: bool = False
+    accepted: bool = False
     records_written: int = 0
     more_records: int = 0
     grouped: dict[SlotGroup, dict[bytes, Row]] = field(default_factory=dict)
@@ -226,16 +228,20 @@ class WriteBatch:
         """Everything that the batch changes, with the state after it."""
         state = self.state
         rows = list(self.rows.values())
-        if self.wrote:
+        lsn = state.lsn + len(rows)
+        # A client's position is this agent's newest commit. Where its write changed nothing, what
+        # stands instead may have come from a peer since: that gets into a new commit.
+        if self.wrote or (self.accepted and state.numbered_lsn < lsn):
             seq = self.own_seq
-            state = replace(state, seq=seq, vv={**state.vv, state.inc: seq})
+            vv = {**state.vv, state.inc: seq}
+            state = replace(state, seq=seq, vv=vv, numbered_lsn=lsn)
         cells = self.loaded.cells
         deleted = [row for key in self.deleted if (row := cells.get(key)) is not None]
         if rows or deleted:
             state = replace(
                 state,
                 records=state.records + self.more_records,
-                lsn=state.lsn + len(rows),
+                lsn=lsn,
                 catalog=state.catalog.with_rows(rows),
                 ring=state.ring.with_rows(rows),
             )

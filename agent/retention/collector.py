@@ -123,7 +123,7 @@ class Collector:
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self._owed_of: tuple[Erasures, Ring] | None = None
         self._owed = Owed()
-        self._passes: list[Purge] = []  # the newest one runs first
+        self._pass: Purge | None = None
         self._purged: set[bytes] = set()  # the tombstones of finished passes
         self._unshown: list[tuple[int, bytes]] = []  # (lsn, tombstone) to be confirmed
         self._needs_vacuum, self._vacuum_at, self._vacuum_error = False, 0.0, ""
@@ -163,7 +163,7 @@ class Collector:
         try:
             more = await self.turn()
         except TallyringError:  # the writer is busy, or the file can't be read now
-            self._passes.clear()  # the cells that the last step found may still be here
+            self._pass = None  # the cells that the last step found may still be here
             self._owed_of = None
             raise
         return self._rest_s if more else self._next_look_at() - asyncio.get_running_loop().time()
@@ -251,16 +251,13 @@ class Collector:
     # --- erasures ---------------------------------------------------------------------------
 
     async def _handle_erasures(self, state: State) -> None:
-        """Start a pass for new tombstones, confirm finished ones, and drop names from them."""
+        """Note new tombstones, confirm those that were purged, and drop names from them."""
         known = self._owed_of
         if known is None or known[0] is not state.erased or known[1] is not state.ring:
             agents = state.ring.names()
             owed = await asyncio.to_thread(state.erased.owed, agents, state.agent)
             self._needs_vacuum = self._needs_vacuum or owed.named < self._owed.named
             self._owed, self._owed_of = owed, (state.erased, state.ring)
-            passed_for = self._purged.union(*(each.ids for each in self._passes))
-            if owed.ids - passed_for:
-                self._passes.append(Purge(state.erased, owed.ids - passed_for))
         await self._confirm()
         if state.caught_up:
             for ids in _parts(self._owed.ripe):
@@ -290,27 +287,33 @@ class Collector:
         self._unshown = [each for each in self._unshown if each[1] not in done]
 
     async def _purge(self) -> bool:
-        """Delete what the next step of a pass finds; returns whether there may be more."""
-        if not self._passes:
-            return False
-        purge = self._passes[-1]
+        """Delete what the next step of a pass finds; returns whether there may be more.
+
+        Names that are erased while a pass runs wait for the next one, together.
+        """
+        if self._pass is None:
+            waiting = self._owed.ids - self._purged
+            if not waiting:
+                return False
+            self._pass = Purge(self._queue.state.erased, waiting)
+        purge = self._pass
         left = await self._readers.read(purge.step)
         self._rest_s = max(self._rest_s, left.looked / SCAN_CELLS_PER_S)
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
         for chunk in left.chunks:
             await self._queue.submit(chunk)
-        if not self._damaged.isdisjoint(left.cells):
-            self._passes.remove(purge)  # a later pass finds it again, when it is repaired
-            self._owed_of = None
-        elif purge.done:
-            self._passes.remove(purge)
+        purge.is_whole = purge.is_whole and self._damaged.isdisjoint(left.cells)
+        if purge.done:
+            self._pass = None
+            if not purge.is_whole:  # a later one finds the damaged cell again, when it is repaired
+                return False
             self._purged |= purge.ids
             self._needs_vacuum = True
             lsn = self._queue.state.lsn
             self._unshown += [(lsn, each) for each in sorted(purge.ids - self._owed.confirmed)]
             await self._confirm()
-        return bool(self._passes)
+        return True
 
 
 def _watched(state: State) -> tuple[object, ...]:

@@ -64,6 +64,7 @@ class Purge:
         self._scanned = False
         self._chunk = 0  # of a final, read last
         self.done = False
+        self.is_whole = True  # until a cell is damaged, and stays
 
     def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""

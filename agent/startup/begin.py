@@ -99,6 +99,8 @@ async def begin(
         store.begin(boot.nonce, *start)
     except sqlite3.Error as error:
         raise StoreError(f"{store.path}: can't be written: {damage(error)}") from error
+    except OSError as error:
+        raise StoreError(f"{store.path}: can't be written: {error.strerror}") from error
     life = store.life
     try:
         before = () if evidence.token is None else evidence.token.starts

@@ -177,7 +177,8 @@ async def _fetched(
             frame = await calls.send(link, Kind.PART, fetching.id, fetching.done, length)
             size, data = unpack_part(frame)
             await asyncio.to_thread(fetching.append, data)
-            last_s, length = loop.time(), min(2 * length, largest)
+            if data:
+                last_s, length = loop.time(), min(2 * length, largest)
         except (ExchangeRefused, OSError) as error:
             if loop.time() - last_s > PATIENCE_S or _for_good(error):
                 logger.warning("snapshot_not_fetched", seed=link.url, error=str(error))

@@ -161,7 +161,8 @@ def peers_to_ask(ring: Ring, agent: str, url: str, seeds: Iterable[str]) -> dict
         url: where peers reach the agent. Where the ring has another one for it, that is asked as
             well, without a name: a copy may answer there.
     """
-    targets = {peer.url: peer.name for peer in ring.peers_of(agent)} or {url: url for url in seeds}
+    targets = {peer.url: peer.name for peer in ring.peers_of(agent)}
+    targets = targets or {url: url for url in seeds if url not in ring.former_urls()}
     known = ring.agents.get(agent)
     if known is not None:
         targets.setdefault(known.url, "")

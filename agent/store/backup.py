@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -73,8 +73,8 @@ def write_backup(
         raise StoreError(f"{target}: exists already; name another file, or use --force")
     copy, batch = _beside(target, ".copy"), _beside(target, ".part")
     try:
-        journal = _copy(database, copy, progress)
-        backup = _without_identity(copy, journal, taken_ms)
+        with _copied(database, copy, progress) as journal:
+            backup = _without_identity(copy, journal, taken_ms)
         pack(backup, copy, batch, progress)
         batch.replace(target)
         sync_folder(target.parent)
@@ -147,8 +147,11 @@ def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup
         else:
             if not begins_with(path, SQLITE_MAGIC):
                 raise StoreError(f"{path}: is neither a backup nor a tallyring.db")
-            journal = _copy(path, copy, progress, UNREADABLE)
-            with closing(_complete(copy, journal)) as connection:
+            with (
+                _copied(path, copy, progress, UNREADABLE) as journal,
+                closing(open_writer(copy)) as connection,
+            ):
+                _complete(connection, journal)
                 backup = _describe(connection, copy, path.stat().st_mtime_ns // 1_000_000)
         with closing(open_writer(copy)) as connection:
             connection.execute("BEGIN")
@@ -163,10 +166,11 @@ def where_aside(database: Path) -> Path:
     return aside
 
 
-def _copy(
+@contextmanager
+def _copied(
     database: Path, copy: Path, progress: Progress, remedy: str = ELSEWHERE
-) -> Sequence[Segment]:
-    """Copy a database that may be in use, as of one read transaction; returns its open journal.
+) -> Iterator[Sequence[Segment]]:
+    """Copy a database that may be in use, as of one read transaction; its journal, open.
 
     Args:
         remedy: what to do where it is damaged.
@@ -177,15 +181,10 @@ def _copy(
     journal = segments(database)  # first: what is flushed from now on is in the tables
     try:
         _copy_tables(database, copy, progress, remedy)
-    except BaseException:  # the copy is of no use then
-        _close(journal)
-        raise
-    return journal
-
-
-def _close(journal: Iterable[Segment]) -> None:
-    for segment in journal:
-        os.close(segment.file)
+        yield journal
+    finally:
+        for segment in journal:
+            os.close(segment.file)
 
 
 def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) -> None:
@@ -211,21 +210,24 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
         raise StoreError(f"{database}: is damaged (its pages do not fit together): {remedy}")
 
 
-def _complete(copy: Path, journal: Sequence[Segment]) -> sqlite3.Connection:
-    """Open a copy of a database, with the commits that were not in its tables yet.
+def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
+    """Bring the commits of a journal into a copy of its database.
 
-    This brings an older version's tables up to date, too.
+    Returns why acknowledged writes may be missing from the copy; empty if none are.
     """
-    connection = open_writer(copy)
-    if connection.execute("SELECT 1 FROM state").fetchone():
-        replay(connection, journal)
-    _close(journal)
-    return connection
+    has_state = copy.execute("SELECT 1 FROM state").fetchone()
+    return replay(copy, journal) if has_state else ""
 
 
 def _without_identity(copy: Path, journal: Sequence[Segment], taken_ms: int) -> Backup:
     """Remove the identity from a copy; returns the backup's header."""
-    with closing(_complete(copy, journal)) as connection:
+    with closing(open_writer(copy)) as connection:
+        damage_found = _complete(connection, journal)
+        if damage_found:
+            raise StoreError(
+                f"the backup would lack acknowledged writes: {damage_found}; restart the agent,"
+                " then back up again"
+            )
         backup = _describe(connection, copy, taken_ms)
         connection.execute(
             "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"
@@ -279,7 +281,7 @@ def _take_over(
 
 
 def _move_aside(database: Path) -> Path | None:
-    """Rename a database; all of its commits are brought into it first, where that can be done."""
+    """Give a database another name, once all of its commits are in it, where that can be done."""
     if not database.exists():
         return None
     aside = where_aside(database)
@@ -287,9 +289,13 @@ def _move_aside(database: Path) -> Path | None:
         trouble, journal = recover(connection, database)
         end_journal(journal, is_needed=bool(trouble))
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-    for suffix in ("-wal", "-shm", ""):
+    for suffix in ("-wal", "-shm"):
         with suppress(FileNotFoundError):
             _beside(database, suffix).rename(_beside(aside, suffix))
+    try:
+        aside.hardlink_to(database)  # it stays there until the new one replaces it
+    except OSError:  # this file system has no links
+        database.rename(aside)
     return aside
 
 

@@ -19,7 +19,8 @@ import structlog
 
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
 from agent.replica.entries import Write
-from agent.replica.operation import Answer, Merged, Operation
+from agent.replica.operation import Answer, Merged, Operation, StoreOperation
+from agent.replica.received import Mend
 from agent.replica.state import State
 from agent.store.committer import Commit, Committer
 from agent.store.readers import Readers
@@ -119,12 +120,15 @@ class CommitQueue:
             Refused: nothing was stored; `busy` where the queue is full or the agent is stopping.
             Indefinite: the store failed while committing, and this agent ends.
         """
+        self.check_refusing(from_client=operation.from_client)
+        if isinstance(operation, StoreOperation) and self._readers:
+            # It writes the tables on the writer thread, which would wait for a flush.
+            with suppress(StoreError):  # the writer meets it, too, and says so
+                if isinstance(operation, Mend):  # it comes behind all that was committed
+                    await self._readers.flush()
+                else:
+                    await self._readers.tables_written()
         cost = operation.cost
-        refusals = [*self.refusing.values()]
-        if operation.from_client:
-            refusals += self.refusing_clients.values()
-        for refusal in refusals:
-            raise refusal()
         lane = self._lane_of(operation, cost)
         why = self.why_busy(lane, cost)
         if why:
@@ -139,6 +143,12 @@ class CommitQueue:
             finally:
                 lane.cost -= cost
         return await self._wait(operation, cost, lane)
+
+    def check_refusing(self, *, from_client: bool) -> None:
+        """Raise what is refused now (see `refusing`): to everybody, or also to clients."""
+        clients = self.refusing_clients if from_client else {}
+        for refusal in (*self.refusing.values(), *clients.values()):
+            raise refusal()
 
     async def _counted(self, write: Write, readers: Readers) -> Operation:
         """A large write, counted beside the writer thread."""

@@ -16,7 +16,7 @@ from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.errors import DamagedCell, Refused, StoreError, Unavailable, copy_of
 from agent.limits import INT64_MAX
-from agent.replica.apply import apply
+from agent.replica.apply import apply, read_set
 from agent.replica.entries import CountedWrite, Write, coalesced, counted
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.membership import Cause, Retirement
@@ -117,7 +117,15 @@ class Committer:
         except _RetiredMeanwhile:
             alone = (self._run_or_fail(commit, [each], now_ms) for each in operations)
             return [answer for answers in alone for answer in answers]
-        except (sqlite3.Error, OSError, OverflowError, DamagedCell) as error:
+        except DamagedCell as error:
+            failure = self._failure(commit, error)
+            hit = [self._reads(each, error.key, now_ms) for each in operations]
+            if not any(hit):  # it was met later
+                return [copy_of(failure) for _ in operations]
+            left = [each for each, is_hit in zip(operations, hit, strict=True) if not is_hit]
+            others = iter(self._run_or_fail(commit, left, now_ms) if left else ())
+            return [copy_of(failure) if is_hit else next(others) for is_hit in hit]
+        except (sqlite3.Error, OSError, OverflowError) as error:
             # An overflow: nothing that a peer sends may end an agent (boards/possible.py).
             failure = self._failure(commit, error)
             return [copy_of(failure) for _ in operations]
@@ -125,6 +133,15 @@ class Committer:
             own_changed = (self.state.inc, self.state.seq) != (before.inc, before.seq)
             commit.own = commit.own or own_changed
         return answers
+
+    def _reads(self, operation: Operation, key: Key, now_ms: int) -> bool:
+        """Whether an operation is known to read a cell."""
+        reads = read_set(self.state, [operation], now_ms)
+        return (
+            key in reads.cells
+            or key[:2] in reads.totals
+            or any(key[:2] == each[:2] and key[2].startswith(each[2]) for each in reads.groups)
+        )
 
     def _run_transaction(
         self, commit: Commit, operations: Sequence[Operation], now_ms: int

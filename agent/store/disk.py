@@ -77,7 +77,7 @@ class Disk:
         target = self._database
         if device_and_inode(target) not in ("", self._ids[target]):
             target = where_aside(target)
-        target.parent.mkdir(exist_ok=True)
+        target.parent.mkdir(parents=True, exist_ok=True)
         temporary = target.with_name(target.name + TEMPORARY_SUFFIX)
         temporary.unlink(missing_ok=True)
         copy_to(temporary)

@@ -8,11 +8,12 @@ in `finals` is there, which is written with its last chunk.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from agent.boards.final_rows import FinalRow, unpack_chunk
 from agent.boards.finals import Final, final_of
+from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.store.lookup import above
@@ -86,6 +87,25 @@ def hashes_of(db: sqlite3.Connection, space: bytes) -> set[bytes]:
         (space, space),
     )
     return {each for (each,) in rows}
+
+
+def finals_lacking(
+    snapshot: SqliteSnapshot, names: Collection[str], spaces: Iterable[bytes] | None = None
+) -> dict[bytes, list[str]]:
+    """By window, the agents that have not certified the final whose rows are here.
+
+    An agent certifies only once it has the rows itself. `spaces`: all where None.
+    """
+    lacking = {}
+    for space in snapshot.marked([Kind.CERTIFICATE]) if spaces is None else spaces:
+        final = final_in(snapshot, space)
+        told = final.in_force
+        if told is None or told.hash not in {held.hash for held in held_of(snapshot, space)}:
+            continue
+        behind = [name for name in names if (told.version, name) not in final.certificates]
+        if behind:
+            lacking[space] = behind
+    return lacking
 
 
 def rows_of(snapshot: SqliteSnapshot, space: bytes, hash_: bytes) -> Iterator[FinalRow]:

@@ -10,6 +10,7 @@ a crash is a flush, too.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import sqlite3
@@ -17,16 +18,17 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import reduce
+from itertools import chain
 from operator import xor
 from pathlib import Path
 
 from msgspec.structs import astuple
 
 from agent.crdt.cell import MemberKey, RowParts
-from agent.crdt.fingerprint import bucket_of, fingerprint
+from agent.crdt.fingerprint import BUCKETS, bucket_of, fingerprint
 from agent.crdt.space import board_prefix
 from agent.errors import StoreError
-from agent.replica.exchange import Boot
+from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.journal import Changes, Numbers, Segment, opened, segments
 from agent.store.lock import file_ids
 from agent.store.lookup import MARKS, PUT_TOTAL, above, ids_of, look_up
@@ -34,10 +36,11 @@ from agent.store.schema import open_flusher
 
 # SQLite has no XOR; of two integers it is what one of them has and not both.
 FLIP = "UPDATE buckets SET print = ~(print & ?1) & (print | ?1), cells = cells + ?2 WHERE id = ?3"
+BLOCK = 256  # cells that are written while the pages from their look-up are still cached
 NICE = 5  # so that the agent's own process goes first
 
 
-class _Merged:
+class Merged:
     """What several commits come to: the newest of everything, by its key.
 
     cells: key -> (lsn, row); None for a deleted one.
@@ -88,10 +91,10 @@ def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None 
             written once the next agent has begun, whose commits have numbers of their own.
 
     Raises:
-        StoreError: a commit is missing between the tables and these, or another process has begun.
+        StoreError: a commit is missing: those before it were written. Or another process has begun.
         sqlite3.Error: nothing was changed.
     """
-    merged = _Merged()
+    merged, missing = Merged(), ""
     with db:
         db.execute("BEGIN IMMEDIATE")
         number, *begun = db.execute("SELECT commits, boot, nonce FROM state").fetchone()
@@ -102,16 +105,18 @@ def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None 
                 continue
             number += 1
             if changes.number > number:
-                raise StoreError(
-                    f"commit {number} is missing: the journal goes on with {changes.number}"
-                )
+                missing = f"commit {number} is missing: the journal goes on with {changes.number}"
+                break
             merged.add(changes)
         if merged.numbers is not None:
-            _write(db, merged, merged.numbers)
+            write(db, merged, merged.numbers)
+    if missing:
+        raise StoreError(missing)
 
 
-def _write(db: sqlite3.Connection, merged: _Merged, numbers: Numbers) -> None:
-    ids = _ids_of(db, {key[0] for key, change in merged.cells.items() if change is not None})
+def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
+    """Write the newest of everything into the tables, within a transaction."""
+    ids = _ids_of(db, merged)
     flips = _write_cells(db, ids, merged)
     _write_totals(db, ids, merged, numbers.lsn)
     forget_spaces(db, merged.emptied)
@@ -135,40 +140,43 @@ def _write(db: sqlite3.Connection, merged: _Merged, numbers: Numbers) -> None:
     )
 
 
-def _write_cells(db: sqlite3.Connection, ids: Mapping[bytes, int], merged: _Merged) -> int:
+def _write_cells(db: sqlite3.Connection, ids: Mapping[bytes, int], merged: Merged) -> int:
     """Write the cells in the order of their keys, and what that does to the sums of buckets.
 
     Returns the change of the root.
     """
-    keys = [key for key in merged.cells if key[0] in ids]
-    keys.sort(key=lambda key: (ids[key[0]], *key[1:]))
-    flips: dict[int, int] = {}
-    counts: dict[int, int] = {}
-    for key, (_, mark) in look_up(db, MARKS, ids, keys):
-        bucket = bucket_of(key)
-        flips[bucket] = flips.get(bucket, 0) ^ mark
-        counts[bucket] = counts.get(bucket, 0) - 1
-    deleted, written = [], []
-    for key in keys:
-        change = merged.cells[key]
-        if change is None:
-            deleted.append((ids[key[0]], *key[1:]))
-            continue
-        lsn, row = change
-        mark = fingerprint(row)
-        written.append((ids[key[0]], *row[1:], lsn, mark))
-        bucket = bucket_of(key)
-        flips[bucket] = flips.get(bucket, 0) ^ mark
-        counts[bucket] = counts.get(bucket, 0) + 1
-    db.executemany("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", deleted)
-    db.executemany("REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", written)
-    db.executemany(FLIP, [(flip, counts[bucket], bucket) for bucket, flip in flips.items()])
-    return reduce(xor, flips.values(), 0)
+    flips, counts = [0] * BUCKETS, [0] * BUCKETS
+    keys = sorted([key for key in merged.cells if key[0] in ids])
+    for start in range(0, len(keys), BLOCK):
+        block = keys[start : start + BLOCK]
+        old_marks = {key: mark for key, (_, mark) in look_up(db, MARKS, ids, block)}
+        deleted, written = [], []
+        for key in block:
+            space, member, slot = key
+            bucket, change = bucket_of(key), merged.cells[key]
+            if key in old_marks:
+                old_mark = old_marks[key]
+                flips[bucket] ^= old_mark if type(old_mark) is int else 0  # it may be damaged
+                counts[bucket] -= 1
+            if change is None:
+                deleted.append((ids[space], member, slot))
+                continue
+            lsn, row = change
+            mark = fingerprint(row)
+            written.append((ids[space], *row[1:], lsn, mark))
+            flips[bucket] ^= mark
+            counts[bucket] += 1
+        db.executemany("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", deleted)
+        db.executemany("REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", written)
+    changes = zip(flips, counts, range(BUCKETS), strict=True)
+    db.executemany(FLIP, [change for change in changes if change[0] or change[1]])
+    return reduce(xor, flips)
 
 
-def _ids_of(db: sqlite3.Connection, written: set[bytes]) -> dict[bytes, int]:
-    """The numbers of all spaces; those that are written to and have none get one."""
-    ids = {space: number for number, space in db.execute("SELECT id, space FROM spaces")}
+def _ids_of(db: sqlite3.Connection, merged: Merged) -> dict[bytes, int]:
+    """The numbers of the spaces of these commits; new ones that are written to get theirs."""
+    ids = ids_of(db, {key[0] for key in merged.cells} | {key[0] for key in merged.totals})
+    written = {key[0] for key, change in merged.cells.items() if change is not None}
     for space in sorted(written - ids.keys()):
         cursor = db.execute("INSERT INTO spaces (space) VALUES (?)", (space,))
         assert cursor.lastrowid is not None
@@ -177,7 +185,7 @@ def _ids_of(db: sqlite3.Connection, written: set[bytes]) -> dict[bytes, int]:
 
 
 def _write_totals(
-    db: sqlite3.Connection, ids: Mapping[bytes, int], merged: _Merged, lsn: int
+    db: sqlite3.Connection, ids: Mapping[bytes, int], merged: Merged, lsn: int
 ) -> None:
     """Write the totals of members with more than one counter slot; delete those of others."""
     kept, gone = [], []
@@ -233,13 +241,17 @@ def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
     troubles = []
     if not mine and not clean and boot and commits:
         troubles.append("the journal of the last process is missing")
+    troubles += [
+        f"{segment.path}: its header is damaged"
+        for segment in found
+        if segment.boot == NO_BOOT and not segment.is_empty
+    ]
 
     def whole() -> Iterator[Changes]:
         """The commits up to a damaged one."""
         try:
-            for segment in mine:
-                yield from segment.changes()
-        except StoreError as error:
+            yield from chain.from_iterable(segment.changes() for segment in mine)
+        except (StoreError, OSError) as error:
             troubles.append(str(error))
 
     try:
@@ -286,7 +298,9 @@ def main(database: Path, ids: str) -> int:
     Args:
         ids: of the files that the agent has open; see file_ids.
     """
-    os.nice(NICE)
+    with suppress(OSError):  # systemd may not allow it
+        os.nice(NICE)
+    gc.disable()  # rows have no cycles, and are very many
     if file_ids(database) != ids:  # they were removed or replaced: these are not the agent's
         return 1
     with closing(open_flusher(database)) as db:

@@ -15,7 +15,7 @@ import glob
 import os
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from zlib import crc32
@@ -24,7 +24,7 @@ import msgspec
 
 from agent.crdt.cell import Key, RowParts
 from agent.errors import StoreError
-from agent.replica.exchange import Boot
+from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.lock import sync_folder
 
 MAGIC = b"TALLYJNL"
@@ -58,8 +58,9 @@ class Changes(msgspec.Struct, array_like=True):
     number: of the commit; each has one above the one before.
     lsn: of the row before the first.
     rows: new values of cells.
-    totals: (space, member, its total); None for a member without one. Sums beyond 64 bits, which
-        only faulty agents bring about, are digits.
+    totals: (space, member, its total); None for a member without one. Those that follow from one
+        cell are left out, unless others were deleted. Sums beyond 64 bits, which only faulty agents
+        bring about, are digits.
     deleted: cells that cease to exist.
     late: spaces of closed windows that changed. lifted: (member, board) of bans that ended.
     vv, seen, fences, cursors: what is new in them; forgotten: cursors that are not kept.
@@ -142,6 +143,7 @@ class Journal:
     database: Path
     boot: Boot
     segment: Segment = field(init=False)
+    is_uncertain: bool = False  # whether the last commit may be stored or not
 
     def begin(self, number: int) -> None:
         """Begin the segment whose first commit will have this number.
@@ -182,6 +184,7 @@ class Journal:
                 os.ftruncate(segment.file, segment.size)
                 _sync(segment.file)
             except OSError:
+                self.is_uncertain = True
                 reason = f"{segment.path}: {error.strerror}: does the disk fail?"
                 raise StoreError(reason) from error
             raise
@@ -202,11 +205,17 @@ def segments(database: Path) -> list[Segment]:
     Raises:
         StoreError: one can't be read, or is of a newer version.
     """
-    found = []
-    for path in sorted(database.parent.glob(f"{glob.escape(database.name)}{SUFFIX}*")):
-        with suppress(FileNotFoundError):  # it was flushed in this moment
-            found.append(opened(path))
-    return found
+    while True:
+        found: list[Segment] = []
+        with ExitStack() as on_failure:
+            try:
+                for path in sorted(database.parent.glob(f"{glob.escape(database.name)}{SUFFIX}*")):
+                    found.append(opened(path))
+                    on_failure.callback(os.close, found[-1].file)
+            except FileNotFoundError:  # it was flushed in this moment, and the next one is new
+                continue
+            on_failure.pop_all()
+            return found
 
 
 def remove_unused(database: Path) -> None:
@@ -228,11 +237,14 @@ def opened(path: Path) -> Segment:
         raise
     except OSError as error:
         raise StoreError(f"{path}: can't be read: {error.strerror}") from error
-    header = os.pread(file, _HEADER.size, 0)
-    if len(header) < _HEADER.size:  # cut off while it was begun: it holds nothing
-        header = _HEADER.pack(MAGIC, VERSION, 0, 0, 0)
-    magic, version, boot, nonce, first = _HEADER.unpack(header)
-    if magic != MAGIC or version > VERSION:
+    try:
+        header = os.pread(file, _HEADER.size, 0)
+    except OSError:  # treated as a damaged header: it names no process
+        header = b""
+    if len(header) < _HEADER.size or not header.startswith(MAGIC):
+        header = _HEADER.pack(MAGIC, VERSION, *NO_BOOT, 0)
+    _, version, boot, nonce, first = _HEADER.unpack(header)
+    if version > VERSION:
         os.close(file)
         raise StoreError(f"{path}: was written by a newer version of the agent")
     return Segment(path, file, Boot(boot, nonce), first, os.fstat(file).st_size)

@@ -77,6 +77,10 @@ class Readers:
         """
         await self._on_tables(self.store.flush)
 
+    async def tables_written(self) -> None:
+        """Return when whatever writes the tables now, such as a flush, has ended."""
+        await asyncio.wrap_future(self.store.tables_written())
+
     async def vacuum(self) -> bool:
         """Overwrite whatever was deleted; returns whether that was possible now.
 

@@ -10,26 +10,63 @@ from __future__ import annotations
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from agent.boards.final_rows import CHUNK_ROWS, FinalHash, FinalRow, pack_chunk, unpack_chunk
 from agent.boards.finals import PASSING_KINDS, Final, order_of
+from agent.config import SHARDS, Config
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
-from agent.errors import StoreError
-from agent.shards import shard_of
+from agent.errors import ConfigError, StoreError
+from agent.shards import config_of, shard_of
 from agent.store.archive import Progress, in_silence
 from agent.store.backup import adopt
 from agent.store.identity import Identity
-from agent.store.lock import make_folder, sync_folder
-from agent.store.schema import damage, open_writer, put_sums
+from agent.store.lock import DATABASE, make_folder, sync_folder
+from agent.store.schema import damage, open_reader, open_writer, put_sums
 from agent.store.snapshot import view_of
 
 NEW = ".new"  # behind the name of a folder that is being made
 _OF_BOARDS = "space IN (SELECT id FROM spaces WHERE substr(space, 2, 1) <> x'7e')"
+
+
+def check_shards(config: Config) -> None:
+    """Refuse to begin where a database of another number of shards has newer scores.
+
+    Raises:
+        ConfigError: `ring.shards` was changed without `tallyring ring split`, or changed back.
+    """
+    now = config.ring.shards
+    for shard in config.served:
+        mine = config_of(config, shard).agent.data_dir / DATABASE
+        for shards in (count for count in SHARDS if count != now):
+            former = replace(config, ring=replace(config.ring, shards=shards))
+            for other in range(shard % min(now, shards), shards, min(now, shards)):
+                database = config_of(former, other).agent.data_dir / DATABASE
+                if database.exists() and (not mine.exists() or lacks_writes(mine, database)):
+                    raise ConfigError(
+                        "ring.shards",
+                        f"shard {shard} of {now} would lack scores that are in {database}",
+                        hint="run 'tallyring ring split' after `ring.shards` was doubled; it can't"
+                        " be lowered again; move that file away if it is of no use any more",
+                    )
+
+
+def lacks_writes(shard: Path, source: Path) -> bool:
+    """Whether the database that was split was written to after this shard was made of it.
+
+    Of a file that can't be read, the start of its own shard says what is wrong.
+    """
+    with suppress(sqlite3.Error), closing(open_reader(shard)) as mine:
+        known = dict(mine.execute("SELECT inc, seq FROM vv"))
+        with closing(open_reader(source)) as other:
+            vv = other.execute("SELECT inc, seq FROM vv")
+            return any(seq > known.get(inc, 0) for inc, seq in vv)
+    return False
 
 
 def make_shard(

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -34,14 +34,21 @@ from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.finals import keep_or_discard
-from agent.store.flush import end_journal, flush, recover
+from agent.store.flush import Merged, end_journal, flush, recover, write
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused
 from agent.store.lock import file_ids
 from agent.store.lookup import columns_of, ids_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
-from agent.store.schema import damage, is_damage, open_reader, open_writer
+from agent.store.schema import (
+    BUSY_MS,
+    WAL_PAGES,
+    damage,
+    is_damage,
+    open_reader,
+    open_writer,
+)
 from agent.store.snapshot import SqliteSnapshot, view_of
 from agent.store.working_set import load
 
@@ -52,7 +59,7 @@ Done = TypeVar("Done")
 
 # A memtable of this size is flushed. While that lasts the next one fills; commits wait beyond
 # twice this.
-MEMTABLE_BYTES_MAX = 64 * 2**20
+MEMTABLE_BYTES_MAX = 32 * 2**20
 # Up to this size the thread flushes by itself; a larger one would hold up the event loop, with
 # which it shares the interpreter lock.
 SMALL_BYTES_MAX = 2 * 2**20
@@ -63,12 +70,12 @@ FLUSH_S = 300.0
 class _Sealed(NamedTuple):
     """What is to be flushed next: a memtable, and the journal segment with the same commits.
 
-    number: of the newest commit in them.
+    view: the state after the newest of them.
     """
 
     memtable: Memtable
     segment: Segment
-    number: int
+    view: View
 
 
 class SqliteStore:
@@ -98,7 +105,9 @@ class SqliteStore:
             on_failure.callback(self._db.close)
             try:
                 self._claim(identity)
-                # The last process' journal is kept until this one has its own: see `begin`.
+                # The pages that this writes go into the database file after the start: see `begin`.
+                self._db.execute("PRAGMA wal_autocheckpoint = 0")
+                # The last process' journal is kept until this one has its own.
                 self._trouble, self._former = recover(self._db, path)
                 if self._trouble:
                     retired = pack_retirement(Retirement(Cause.BEHIND, self._trouble))
@@ -196,9 +205,9 @@ class SqliteStore:
 
     def _open_journal(self) -> Journal:
         if self._journal is None:
-            boot = self.view.state.boot
-            self._journal = Journal(self.path, boot)
-            self._journal.begin(self.view.number + 1)
+            journal = Journal(self.path, self.view.state.boot)
+            journal.begin(self.view.number + 1)
+            self._journal = journal
         return self._journal
 
     def _make_room(self) -> None:
@@ -231,18 +240,24 @@ class SqliteStore:
         self._tables.submit(self._flush).result()
 
     def _seal(self) -> None:
-        """Begin the next memtable and the next segment of the journal."""
-        if self._journal is None or self._journal.segment.is_empty:
+        """Begin the next memtable and the next segment of the journal.
+
+        A segment with a commit that may be stored or not is left to the next process: the tables
+        would be ahead of what this one knows.
+        """
+        journal = self._journal
+        if journal is None or journal.segment.is_empty or journal.is_uncertain:
             return
-        segment = self._journal.segment
+        segment = journal.segment
         try:
-            self._journal.begin(self.view.number + 1)
+            journal.begin(self.view.number + 1)
         except OSError:
             if not self._ends:
                 raise
             self._journal = None  # the folder is gone: all is written back to another one
         with self._viewing:
-            self._sealed.append(_Sealed(self._memtable, segment, self.view.number))
+            newest = self.view._replace(memtables=())
+            self._sealed.append(_Sealed(self._memtable, segment, newest))
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
 
@@ -258,9 +273,9 @@ class SqliteStore:
         if (
             size <= SMALL_BYTES_MAX
             or self._ends
-            or not self._flush_beside(parts, sealed[-1].number)
+            or not self._flush_beside(parts, sealed[-1].view.number)
         ):
-            flush(self._db, chain.from_iterable(segment.changes() for segment in parts))
+            self._flush_here(sealed)
         with self._viewing:
             self._sealed = self._sealed[len(sealed) :]
             self.view = self.view._replace(memtables=self._memtables())
@@ -268,6 +283,25 @@ class SqliteStore:
             segment.remove()
         changes = sum(len(each.memtable.log) for each in sealed)
         log.debug("flushed", changes=changes, ms=round((time.monotonic() - began) * 1_000))
+
+    def _flush_here(self, sealed: Sequence[_Sealed]) -> None:
+        """Flush on this thread; from memory, where the journal can't be read."""
+        newest, error = sealed[-1].view, "its last record is damaged"
+        try:
+            flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
+        except (OSError, StoreError) as caught:
+            error = str(caught)
+        if self._flushed_to() < newest.number:
+            log.error("journal_unreadable", error=error, effect="none: all is in memory, too")
+            with self._db:
+                self._db.execute("BEGIN IMMEDIATE")
+                self._db.execute("UPDATE finals SET late = 1")  # those of lifted bans are not known
+                write(self._db, _merged(sealed), _numbers(newest.state, newest.cells))
+
+    def _flushed_to(self) -> int:
+        """The newest commit that is in the tables."""
+        (commits,) = self._db.execute("SELECT commits FROM state").fetchone()
+        return int(commits)
 
     def _flush_beside(self, segments: Sequence[Segment], number: int) -> bool:
         """Have another process flush: its work is in Python, and would take this one's turns.
@@ -279,9 +313,13 @@ class SqliteStore:
             self._end_flusher()
         if self._flusher is None:
             command = [sys.executable, "-m", "agent.store.flush", str(self.path), self._ids]
-            self._flusher = subprocess.Popen(  # noqa: S603 -- this program's own
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-            )
+            try:
+                self._flusher = subprocess.Popen(  # noqa: S603 -- this program's own
+                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+                )
+            except OSError as error:
+                log.warning("no_flushing_process", error=str(error))
+                return False
         told, said = self._flusher.stdin, self._flusher.stdout
         assert told is not None
         assert said is not None
@@ -294,8 +332,7 @@ class SqliteStore:
                 said.readline()
             else:
                 self._flusher.kill()
-        (commits,) = self._db.execute("SELECT commits FROM state").fetchone()
-        return bool(commits >= number)
+        return self._flushed_to() >= number
 
     def _end_flusher(self) -> None:
         """Wait until the flushing process has ended, as it does with its input."""
@@ -340,9 +377,12 @@ class SqliteStore:
             self._is_vacuuming = True
             try:
                 self._db.execute("VACUUM")
+                # No wait for readers: writes would wait, too, and it is tried again.
+                self._db.execute("PRAGMA busy_timeout = 0")
                 busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
                 return not busy
             finally:
+                self._db.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
                 self._is_vacuuming = False
 
         return self._tables.submit(run).result()
@@ -369,6 +409,18 @@ class SqliteStore:
             with self._viewing:
                 self.view = view_of(self._db)._replace(memtables=self._memtables())
         return changed
+
+    def tables_written(self) -> Future[None]:
+        """Is done when whatever writes the tables now has ended."""
+        return self._tables.submit(lambda: None)
+
+    @property
+    def wal_bytes(self) -> int:
+        """The size of SQLite's write-ahead log. It grows while one reader looks at one moment."""
+        try:
+            return self.path.with_name(f"{self.path.name}-wal").stat().st_size
+        except OSError:
+            return 0
 
     def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
         """Keep rows of a final, or remove them, as one transaction; whether that changed any.
@@ -434,26 +486,37 @@ class SqliteStore:
         if self._journal is not None:
             former = [*former, self._journal.segment]
         # The new journal first: a crash in between leaves the old one to the old boot.
-        self._journal = Journal(self.path, boot)
-        self._journal.begin(number + 1)
+        journal = Journal(self.path, boot)
+        journal.begin(number + 1)
+        self._journal = journal
         self._db.execute(
             "UPDATE state SET boot = ?, nonce = ?, clean = 0, burnt = ?, log = ifnull(?, log),"
             " inc = ifnull(?, inc), complete = complete > ?, commits = ?",
             (*boot, pack_retirement(retired_because), new_log, new_inc, incomplete, number),
         )
+        self._db.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         self.view = view_of(self._db)
         end_journal(former, is_needed=bool(self._trouble))
         self._former, self._trouble = [], ""
         return boot
 
     def end(self) -> None:
-        """Note that everything was answered and stored; the last thing that a process writes."""
+        """Note that everything was answered and stored; the last thing that a process writes.
+
+        A write that comes meanwhile stays in the journal for the next start, and the end is not
+        noted as a clean one.
+        """
         self._ends = True  # and no event loop waits for the thread
+        if self._is_vacuuming:
+            self._db.interrupt()
         self.flush()
-        self._db.execute("UPDATE state SET clean = 1")
-        if self._journal is not None:
-            self._journal.segment.remove()
-            self._journal = None
+        with self._committing:
+            if self._journal is not None and not self._journal.segment.is_empty:
+                return
+            self._db.execute("UPDATE state SET clean = 1")
+            if self._journal is not None:
+                self._journal.segment.remove()
+                self._journal = None
 
     def close(self) -> None:
         """Flush and close the files; SQLite's write-ahead log is checkpointed into the database."""
@@ -491,19 +554,13 @@ def _changes(
     changes = Changes(
         number,
         before.lsn,
-        Numbers(
-            state.inc,
-            state.log,
-            state.seq,
-            state.lsn,
-            state.hlc,
-            pack_retirement(state.retired_because),
-            state.caught_up,
-            state.records,
-            cells,
-        ),
+        _numbers(state, cells),
         outcome.rows,
-        [(*member, total and columns_of(total)) for member, total in outcome.totals.items()],
+        [
+            (*member, total and columns_of(total))
+            for member, total in outcome.totals.items()
+            if deleted or total is None or total.slots > 1  # else the tables have no row of it
+        ],
         deleted,
         [*outcome.late],
         [*state.bans.lifted(before.bans, outcome.rows)],
@@ -518,6 +575,36 @@ def _changes(
         changes.cursors = _news(before.cursors, state.cursors)
         changes.forgotten = [*(before.cursors.keys() - state.cursors.keys())]
     return changes
+
+
+def _numbers(state: State, cells: int) -> Numbers:
+    return Numbers(
+        state.inc,
+        state.log,
+        state.seq,
+        state.lsn,
+        state.hlc,
+        pack_retirement(state.retired_because),
+        state.caught_up,
+        state.records,
+        cells,
+    )
+
+
+def _merged(sealed: Sequence[_Sealed]) -> Merged:
+    """What memtables hold, and all else of the state after them."""
+    merged, newest = Merged(), sealed[-1].view
+    for memtable in (each.memtable for each in sealed):
+        for key, version in memtable.cells.items():
+            merged.cells[key] = None if version.row is None else (version.lsn, version.row)
+        for member, known in memtable.totals.items():
+            merged.totals[member] = known.total and columns_of(known.total)
+        merged.emptied |= memtable.emptied
+        merged.late |= memtable.late
+    state, merged.number = newest.state, newest.number
+    merged.vv, merged.seen = dict(state.vv), dict(state.seen)
+    merged.fences, merged.cursors = dict(state.fences), dict(state.cursors)
+    return merged
 
 
 def _news(before: Mapping[int, Known], now: Mapping[int, Known]) -> dict[int, Known]:

@@ -130,16 +130,19 @@ class AsyncClient:
             Unreachable, Unavailable: no region took it in time, and there is no outbox.
         """
         _require_entries(entry)
+        is_definite = True
         try:
             if self._outbox is None:
                 return await self._write(entry, inf)
             if self._started().is_empty or entry.actor is None:
-                with suppress(Unreachable, Unavailable):
+                try:
                     return await self._write(entry, OUTBOX_AFTER_S)
+                except (Unreachable, Unavailable) as error:
+                    is_definite = error.definite
             await self.send_later(entry)
             return Written(member=entry.member, queued=True)
         except TallyringError as error:
-            error.entries = (entry,)
+            error.entries, error.definite = (entry,), is_definite and error.definite
             raise
 
     async def send_later(self, *entries: Entry) -> None:

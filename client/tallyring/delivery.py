@@ -56,6 +56,7 @@ class Delivery:
         self._in_memory = path is None
         self._waiting = len(self._outbox)  # entries that are not done
         self._done: set[int] = set()  # numbers of entries that are to be removed
+        self._unknown_board = ""  # the last one that was logged
         self._passes = 0  # through the whole outbox, that were begun
         self._last_whole = 0  # the last of them that left nothing to be sent again
         self._filled, self._passed = asyncio.Event(), asyncio.Event()
@@ -199,7 +200,12 @@ class Delivery:
         """Whether an entry was refused for good, and its caller knows."""
         assert isinstance(entry.at, int)
         arrives = entry.at > time.time() * 1000 - BOARD_ARRIVES_MS
-        if isinstance(error, Unavailable) or (isinstance(error, UnknownBoard) and arrives):
+        if isinstance(error, Unavailable):
+            return False
+        if isinstance(error, UnknownBoard) and arrives:
+            if entry.board != self._unknown_board:
+                self._unknown_board = entry.board
+                _log.warning("entries wait for a minute, as a new board may arrive: %s", error)
             return False
         return await self._hand_back(entry, error)
 

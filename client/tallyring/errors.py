@@ -67,7 +67,8 @@ class Refused(TallyringError):
         self.status = status
         self.retry_after_s = retry_after_s
         self.document = document
-        super().__init__(f"{self.code or status}: {self.detail}")
+        hint = f" ({self.hint})" if self.hint else ""
+        super().__init__(f"{self.code or status}: {self.detail}{hint}")
 
 
 class Unavailable(Refused):
@@ -91,7 +92,12 @@ def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | 
         after = headers.get("Retry-After", "")
         return refusal(document, status, float(after if after.isdigit() else 0) or 1.0)
     text = f"no agent answered, but a {status}: {body[:200].decode(errors='replace')}"
-    return Unreachable(text) if status >= 500 else Refused({"detail": text}, status, 1.0)
+    if status >= 500:
+        return Unreachable(text)
+    document = {"detail": text}
+    if status == 413:  # a proxy takes less than an agent does: smaller requests get through
+        document["code"] = "too_large"
+    return refusal(document, status)
 
 
 class Malformed(Refused):

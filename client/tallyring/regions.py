@@ -84,6 +84,7 @@ class Call:
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
         self._error: TallyringError = Unreachable("every region has failed just now", definite=True)
+        self._is_definite = True  # no try of it may have been carried out
         self._began = now
         self.region = self._regions[0]
 
@@ -132,6 +133,7 @@ class Call:
             TallyringError: another try would not help, or count twice.
         """
         self._error = error
+        self._is_definite = error.definite = self._is_definite and error.definite
         if not (self._repeatable or error.definite):
             raise error
         match error:

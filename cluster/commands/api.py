@@ -62,7 +62,7 @@ class Api:
         Raises:
             CommandError: the agent can't be reached, or answered with a problem document.
         """
-        with self._request(method, path, body, query or {}) as response, self._reading():
+        with self._request(method, path, body, query or {}) as response, self._reading(method):
             answer = json.loads(response.read())
         if not isinstance(answer, dict):
             raise CommandError(f"{self.url} did not answer like an agent: is another server there?")
@@ -133,7 +133,7 @@ class Api:
             headers["Authorization"] = f"Bearer {self.token}"
         if body is not None:
             headers["Content-Type"] = "application/json"
-        with self._reading():
+        with self._reading(method):
             try:
                 connection.request(
                     method,
@@ -172,16 +172,17 @@ class Api:
         return connection, prefix
 
     @contextmanager
-    def _reading(self) -> Iterator[None]:
-        """Turn errors of a connection into a CommandError."""
+    def _reading(self, method: str = "GET") -> Iterator[None]:
+        """Turn errors of a connection into a CommandError; of a change, it may have been made."""
+        doubt = "" if method == "GET" else ", and may have done it nevertheless"
         try:
             yield
         except TimeoutError:
             raise CommandError(
-                f"{self.url} did not answer within {self.silence_s:.0f} s", HANGS
+                f"{self.url} did not answer within {self.silence_s:.0f} s{doubt}", HANGS
             ) from None
         except (OSError, HTTPException, ValueError) as error:
-            raise CommandError(f"{self.url} did not answer like an agent: {error}") from None
+            raise CommandError(f"{self.url} did not answer like an agent{doubt}: {error}") from None
 
     def _check(self, response: HTTPResponse) -> None:
         """Raise the problem that an agent sent instead of a stream."""

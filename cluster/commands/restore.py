@@ -23,11 +23,17 @@ from cluster.commands.terminal import (
     progress_bar,
     safe,
     show_table,
+    typed,
 )
 
 if TYPE_CHECKING:
     from agent.config import Config
     from cluster.commands.restore_preview import RestorePreview
+
+BEFORE_SPLIT = (
+    "a backup from before a split: move the agent's files away, restore with the `ring.shards` of"
+    " then, double that, and run 'tallyring ring split'"
+)
 
 
 @click.command(
@@ -52,7 +58,7 @@ def restore(file: Path, config_file: Path, dry_run: bool, url: str | None, as_js
         shards = files_of(load(config_file), file)
         missing = [str(own) for _, own in shards if not own.is_file()]
         if missing:
-            raise CommandError(f"{missing[0]} is not there")
+            raise CommandError(f"{missing[0]} is not there", BEFORE_SPLIT if file.is_file() else "")
         for config, own in shards:
             asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
             _restore(config, own, dry_run, asked, as_json)
@@ -85,7 +91,7 @@ def _restore(config: Config, file: Path, dry_run: bool, url: str | None, as_json
     taken_at = rfc3339(done.backup.taken_ms)
     lines = [
         f"agent {done.identity.agent}: {plural(done.backup.cells, 'cell')} restored, of {taken_at}",
-        f"the agent will write as the new incarnation {done.identity.inc:x}",
+        "the agent will write as a new incarnation",
     ]
     if moved_to is not None:
         lines.append(f"the previous database is now {moved_to}")
@@ -109,7 +115,7 @@ def _show_outlook(outlook: RestorePreview, config: Config, as_json: bool) -> Non
 
 
 def _import_command(file: object) -> str:
-    return f"tallyring import --quarantine {shlex.quote(str(file))}"
+    return f"{typed('tallyring')} import --quarantine {shlex.quote(str(file))}"
 
 
 def _outlook_lines(outlook: RestorePreview, config: Config) -> Iterator[tuple[str, str]]:

@@ -69,22 +69,33 @@ def _split_one(config: Config, old: int, half: int, *, dry_run: bool) -> dict[in
     from agent.store.backup import write_backup
     from agent.store.identity import identity_of
     from agent.store.lock import DATABASE, locked
-    from agent.store.split import make_shard
+    from agent.store.split import lacks_writes, make_shard
 
     before = replace(config, ring=replace(config.ring, shards=half))
     source, now_ms = config_of(before, old), time.time_ns() // 1_000_000
     owners = [config_of(config, shard) for shard in config.served if shard % half == old]
-    missing = [owner for owner in owners if not owner.agent.data_dir.exists()]
+    folder = source.agent.data_dir
+    database, missing = folder / DATABASE, []
+    for owner in owners:
+        there = owner.agent.data_dir
+        if not (there / DATABASE).exists():
+            missing.append(owner)
+        elif lacks_writes(there / DATABASE, database):
+            raise CommandError(
+                f"{there} lacks writes that {database} has: it was made before them",
+                f"move {there} away, and repeat this command",
+            )
     if not missing:
         return {}
-    folder = source.agent.data_dir
+    if not database.exists():  # or its lock would leave an empty folder
+        raise CommandError(f"{database}: there is no such file", "double ring.shards once")
     with (
         locked(folder, "an agent is running on it: stop it first"),
         progress_bar() as report,
         tempfile.TemporaryDirectory(prefix="split-", dir=folder) as place,
     ):
         copy = Path(place) / "split.backup"
-        write_backup(folder / DATABASE, copy, now_ms, progress=report)
+        write_backup(database, copy, now_ms, progress=report)
         return {
             owner.served[0]: make_shard(
                 copy,

@@ -7,6 +7,7 @@ traceback. The exit code is 0 only if a command did what it says.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator
@@ -251,3 +252,11 @@ def lag_text(ms: int | None) -> str:
     if ms is None:
         return "unknown"
     return f"{ms} ms" if ms < 5_000 else f"{ms / 1000:.0f} s"
+
+
+def typed(program: str) -> str:
+    """How a program of this installation is called here: by its name, or by its path."""
+    path, found = Path(sys.executable).with_name(program), Path(shutil.which(program) or "")
+    if path in (found, found.resolve()) or not path.exists():
+        return program
+    return os.path.relpath(path) if path.is_relative_to(Path.cwd()) else str(path)

@@ -52,7 +52,6 @@ def token(name: str, scopes: tuple[str, ...], boards: str) -> None:
         "scopes": sorted(set(scopes), key=SCOPES.index),
         "boards": boards,
     }
-    click.echo("\n[[token]]")
-    for field, value in fields.items():
-        click.echo(f"{field} = {json.dumps(value, ensure_ascii=False)}")
+    lines = (f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in fields.items())
+    click.echo("\n".join(("\n[[token]]", *lines)))  # at once: an agent may read the file meanwhile
     click.echo(f"the token, shown only now: {made}", err=True)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.terminal import CommandError, typed
 
 if TYPE_CHECKING:
     from cluster.local_ring.ring import LocalRing
@@ -73,8 +73,8 @@ def _first_steps(ring: LocalRing, folder: Path | None) -> str:
 
     eu, us = (agent.url for agent in ring.agents.values())
     process = ring["us"].process
-    tallyring = _typed("tallyring")
-    python = _typed("python") if find_spec("tallyring") else "python3"
+    tallyring = typed("tallyring")
+    python = typed("python") if find_spec("tallyring") else "python3"
     rest = "removes" if folder is None else "keeps"
     taken = [str(port) for name, port in PORTS.items() if ring[name].port != port]
     others = f"Another program has port {' and '.join(taken)}.\n" if taken else ""
@@ -100,16 +100,8 @@ def _how_to_go_on(folder: Path) -> str:
     configs = sorted(folder.glob("*/agent.toml"))
     if not configs:
         return "Name a new folder."
-    starts = [f"  {_typed('tallyring')} agent --config {shlex.quote(str(c))}" for c in configs]
+    starts = [f"  {typed('tallyring')} agent --config {shlex.quote(str(c))}" for c in configs]
     return "\n".join(["To go on, start each agent in a terminal of its own:", *starts])
-
-
-def _typed(program: str) -> str:
-    """How a program of this installation is called here: by its name, or by its path."""
-    path, found = Path(sys.executable).with_name(program), Path(shutil.which(program) or "")
-    if path in (found, found.resolve()) or not path.exists():
-        return program
-    return os.path.relpath(path) if path.is_relative_to(Path.cwd()) else str(path)
 
 
 def _open(url: str) -> None:

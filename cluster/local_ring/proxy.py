@@ -204,7 +204,8 @@ class _Lane:
             due, data = await self._held.get()
             await _sleep_until(due)
             if not data:
-                self._sink.write_eof()
+                if not self._sink.is_closing():
+                    self._sink.write_eof()
                 return
             rest = memoryview(data)
             while rest:

@@ -1,4 +1,4 @@
-"""Servers of ranks that know each other: a Valkey Cluster, and a primary with Sentinels."""
+"""Servers of ranks: one, a Valkey Cluster, and a primary with Sentinels."""
 
 from __future__ import annotations
 
@@ -31,6 +31,11 @@ class Server:
     port: int
     process: asyncio.subprocess.Process
     redis: Redis
+
+    @property
+    def url(self) -> str:
+        """For `redis.url`."""
+        return f"redis://127.0.0.1:{self.port}"
 
     async def ask(self, *command: str | int) -> Any:
         """The answer to one command."""
@@ -66,7 +71,7 @@ async def _until(holds: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.01)
 
 
-async def _start(stack: AsyncExitStack, folder: Path, *options: str) -> Server:
+async def start_server(stack: AsyncExitStack, folder: Path, *options: str) -> Server:
     """Start a server on a free port, and wait until it answers."""
     await asyncio.to_thread(folder.mkdir, parents=True)
     port = free_port()
@@ -108,7 +113,7 @@ async def cluster(folder: Path) -> AsyncIterator[RankServers]:
                 "repl-diskless-sync-delay": "0",
             }
             options = [part for name, value in settings.items() for part in (f"--{name}", value)]
-            servers.append(await _start(stack, folder / str(number), *options))
+            servers.append(await start_server(stack, folder / str(number), *options))
         primaries, replicas = servers[:PRIMARIES], servers[PRIMARIES:]
         for number, server in enumerate(primaries):
             first, last = (SLOTS * each // PRIMARIES for each in (number, number + 1))
@@ -148,10 +153,10 @@ async def sentinels(folder: Path) -> AsyncIterator[RankServers]:
     """A primary with two replicas, and three Sentinels that watch them."""
     async with AsyncExitStack() as stack:
         options = ("--save", "", "--repl-diskless-sync-delay", "0")
-        servers = [await _start(stack, folder / "0", *options)]
+        servers = [await start_server(stack, folder / "0", *options)]
         primary = servers[0].port
         for number in (1, 2):
-            replica = await _start(stack, folder / str(number), *options)
+            replica = await start_server(stack, folder / str(number), *options)
             await replica.ask("REPLICAOF", "127.0.0.1", primary)
             servers.append(replica)
         ports = []
@@ -164,7 +169,7 @@ async def sentinels(folder: Path) -> AsyncIterator[RankServers]:
             )
             file.write_text("\n".join(lines) + "\n")
             place = folder / f"sentinel-{number}"
-            watcher = await _start(stack, place, str(file), "--sentinel")
+            watcher = await start_server(stack, place, str(file), "--sentinel")
             ports.append(watcher.port)
 
             async def knows(watcher: Server = watcher) -> bool:

@@ -28,12 +28,12 @@ from agent.replica.admission import (
     is_copy,
 )
 from agent.replica.departure import Departure, Phase, current, next_phase, removing
-from agent.replica.exchange import Boot, Chunk, Cursor, PeerView, Reply, Request, Sender
+from agent.replica.exchange import NO_BOOT, Boot, Chunk, Cursor, PeerView, Reply, Request, Sender
 from agent.replica.membership import Cause, Confirmation
 from agent.replica.operation import Answer, Merged, Operation
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, CaughtUp, ChangeAgent, Fence, RetireIncarnation
-from agent.replica.state import NO_BOOT, Alarms, State
+from agent.replica.state import Alarms, State
 from agent.startup.identity import Evidence, StartRecord, decide
 from agent.store.committer import Committer
 from agent.store.identity import Identity

@@ -17,10 +17,10 @@ from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.errors import StoreError
-from agent.replica.exchange import Reading
+from agent.replica.exchange import NO_BOOT, Reading
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.received import Correction
-from agent.replica.state import NO_BOOT, Outcome, State
+from agent.replica.state import Outcome, State
 from agent.store.identity import Identity
 from agent.store.token import Token
 from cluster.simulator import plain

@@ -83,7 +83,7 @@ class KeyedEntries:
         return problems
 
     def _void_problem(self, name: str, row: Row) -> list[str]:
-        key, inc = row.slot[3:-8], int.from_bytes(row.slot[-8:])
+        key, inc = row.slot[3:-12], int.from_bytes(row.slot[-8:])
         there = [
             applied
             for slot, entries in self._applied.items()

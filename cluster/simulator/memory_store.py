@@ -233,6 +233,7 @@ class MemoryStore:
             bans=Bans().with_rows(rows.get(BANS_SPACE, ())),
             erased=Erasures().with_rows(rows.get(ERASED_SPACE, ())),
             aside={key: its for key, its in values.items() if its and not its.dismissed},
+            numbered_lsn=-1,
             touched={},
             touched_floor=self._state.lsn,
         )

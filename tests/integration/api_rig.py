@@ -339,6 +339,6 @@ async def merge(api: Api, rows: list[Row], seq: int = 0) -> None:
     """Merge rows as if a peer had sent them; `seq` > 0 claims its writes up to there."""
     reading = api.queue.state.cursors.get(5)
     start = 0 if reading is None else reading.lsn
-    chunk = Chunk(log=5, start=start, to=start + len(rows), rows=tuple(rows), head=bool(seq))
+    chunk = Chunk(log=5, start=start, to=start + len(rows), rows=tuple(rows), head=True)
     receipt = await api.queue.submit(Merge("us-1", chunk, {99: seq} if seq else None))
     assert receipt.answer == Merged(joined=True, changed=len(rows))

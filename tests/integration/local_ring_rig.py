@@ -49,15 +49,23 @@ async def send(
 async def succeeding(
     method: str, ask: Callable[[], Awaitable[tuple[int, dict[str, Any]]]]
 ) -> dict[str, Any]:
-    """The document of an answer that must be a success.
+    """The document of an answer that must be a success."""
+    status, document = await answered(method, ask)
+    assert status < 300, document
+    return document
+
+
+async def answered(
+    method: str, ask: Callable[[], Awaitable[tuple[int, dict[str, Any]]]]
+) -> tuple[int, dict[str, Any]]:
+    """Status and document of an answer.
 
     A read is sent again while the window is being filled, as the answer's hint says.
     """
     while True:
         status, document = await ask()
         if method != "GET" or document.get("code") != "rebuilding":
-            assert status < 300, document
-            return document
+            return status, document
         await asyncio.sleep(POLL_S)
 
 

@@ -28,7 +28,7 @@ from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.expected import BoardSpec, ranked
 from cluster.local_ring.ring import SHARDS, LocalRing
-from tests.integration.local_ring_rig import all_met, answer, metric, succeeding
+from tests.integration.local_ring_rig import all_met, answer, answered, metric, succeeding
 from tests.waiting import eventually
 
 REGIONS = ("a", "b", "c")
@@ -84,6 +84,10 @@ class Regions:
             return await answer(self.session, agent, method, where, body)
         except aiohttp.ClientError as error:
             raise AssertionError(f"{name}: {error}\n{agent.end_of_log}") from error
+
+    async def read(self, name: str, where: str) -> tuple[int, dict[str, Any]]:
+        """Status and document of a read, once the window is filled."""
+        return await answered("GET", lambda: self.ask(name, "GET", where))
 
     async def send(self, name: str, method: str, where: str, body: Any = None) -> dict[str, Any]:
         """The document of an answer that must be a success."""

@@ -83,6 +83,26 @@ async def test_list_is_paged(api: Api) -> None:
     assert [board["board"] for board in part["boards"]] == ["list-b"]
 
 
+async def test_windows_are_removed_only_if_that_is_said(api: Api) -> None:
+    """A service of an older build defines the board again as it knows it."""
+    await api.define("windows", rule="sum", windows=[{"name": "all"}, {"name": "day"}])
+    old: dict[str, Any] = {"rule": "sum", "windows": [{"name": "day"}, {"name": "week"}]}
+    refused = await api.call("PUT", "/v1/boards/windows", old)
+    assert (refused.status, refused.code) == (409, "board_conflict")
+    assert refused.body["detail"].startswith("windows: all would be removed")
+    assert (await api.call("PUT", "/v1/boards/windows?preview=true", old)).body["changed"]
+    removed = await api.call("PUT", "/v1/boards/windows?remove_windows=true", old)
+    names = [window["name"] for window in removed.body["definition"]["windows"]]
+    assert (removed.status, names) == (200, ["day", "week"])
+
+
+async def test_a_reset_to_a_rule_with_other_fields(api: Api) -> None:
+    await api.define("rules", rule="sum")
+    reset = await api.post("/v1/boards/rules/reset", {"rule": "mean"})
+    assert (reset.status, reset.body["generation"]) == (200, 1), reset.body
+    assert {"field": "rule", "before": "sum", "after": "mean"} in reset.body["changes"]
+
+
 async def test_reset_and_retire(api: Api) -> None:
     await api.define("season", rule="sum")
     await api.post("/v1/boards/season/entries", {"member": "m", "add": 5})

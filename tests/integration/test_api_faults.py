@@ -157,3 +157,21 @@ async def test_a_starting_agent_is_alive_and_answers_others_as_soon_as_it_can(
     assert (waiting.result().status, waiting.result().body["value"]) == (200, 2)
     assert (await starting.get("/readyz")).status == 200
     await runner.cleanup()
+
+
+async def test_a_start_that_fails_refuses_what_waits_for_it(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agent.api.server.START_S", None)  # without a limit
+    server = AgentServer(())
+    runner = web.ServerRunner(server)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    starting = replace(api, url=f"http://127.0.0.1:{runner.addresses[0][1]}")
+    async with asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(starting.post("/v1/counters/s", {"by": 1}))
+        while not server.requests_count:  # noqa: ASYNC110 -- it has no event
+            await asyncio.sleep(0)
+        await runner.cleanup()
+    refused = waiting.result()
+    assert (refused.status, refused.code, refused.body["definite"]) == (503, "busy", True)

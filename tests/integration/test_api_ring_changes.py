@@ -129,6 +129,15 @@ async def test_a_removed_agent_says_so(api: Api) -> None:
     assert (await api.post("/v1/ring/leave", {})).code == "removed"
 
 
+async def test_a_removed_agent_imports_nothing(api: Api) -> None:
+    """Its peers would not take it."""
+    api.services.peers.was_removed("agent 'eu-1' was removed")
+    cell = ["AWIAAAABAAAAAAAAAABhbGw=", "bQ==", "TQ==", 1, 1, ""]
+    body = {"ring": "test", "agent": "gone", "incarnation": "1f", "rows": [cell]}
+    refused = await api.post("/v1/ring/import", body)
+    assert (refused.status, refused.code) == (403, "removed")
+
+
 async def test_what_a_faulty_agent_wrote_is_named_dismissed_and_taken_out(api: Api) -> None:
     await with_us(api)
     space = api.queue.state.catalog.board("counters").space

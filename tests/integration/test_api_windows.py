@@ -83,6 +83,15 @@ async def test_an_entry_counts_in_every_window_of_its_time(api: Api) -> None:
     assert (member["window"], member["score"], member["rank"]) == ("week:2026-W49", 3, 1)
 
 
+@pytest.mark.parametrize("at", [1_796_000_000, 1_796_000_000.0])
+async def test_a_time_in_seconds_is_refused(api: Api, at: float) -> None:
+    await api.define("b", rule="sum", windows=WINDOWS)
+    for key in ({}, {"key": "k"}):
+        refused = await api.post("/v1/boards/b/entries", {"member": "m", "add": 1, "at": at, **key})
+        assert (refused.status, refused.code) == (400, "malformed"), refused.body
+        assert "in seconds" in refused.body["detail"]
+
+
 async def test_grace_and_what_comes_after_it(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS[:1])
     await written(api, "b", add=1)
@@ -243,3 +252,18 @@ async def test_data_and_times_are_those_of_the_window(api: Api) -> None:
         (entry,) = (await page(api, "b", f"window={window}"))["entries"]
         assert (entry["score"], entry["data"]) == (score, {"run": run})
         assert entry["reached_at"].startswith(day)
+
+
+async def test_a_window_that_was_removed_and_added_again_begins_with_the_next_one(
+    api: Api,
+) -> None:
+    all_alone, day = [{"name": "all"}], {"name": "day"}
+    await api.define("again", rule="sum", windows=[*all_alone, day])
+    await written(api, "again", add=1)
+    body = {"rule": "sum", "windows": all_alone}
+    removed = await api.call("PUT", "/v1/boards/again?remove_windows=true", body)
+    assert removed.status == 200
+    await api.define("again", rule="sum", windows=[*all_alone, day])
+    assert [name for name, _ in await windows(api, "again")] == ["all"]
+    await set_clock(api, "2026-12-01T00:01:00Z")
+    assert "day:2026-12-01" in [name for name, _ in await windows(api, "again")]

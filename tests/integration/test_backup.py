@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import NoReturn
 
 import pytest
 
@@ -23,6 +24,7 @@ from agent.store.archive import Backup, verify
 from agent.store.backup import adopt, opened, write_backup
 from agent.store.committer import Committer
 from agent.store.identity import Identity, new_identity
+from agent.store.journal import SUFFIX, segments
 from agent.store.sqlite import SqliteStore
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import remount, small_disk
@@ -62,6 +64,13 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 
 def identity(agent: str = "eu-1", log: int = 99, inc: int = 1) -> Callable[[int], Identity]:
     return lambda above: Identity("demo", agent, "eu", max(inc, above + 1), log)
+
+
+def open_journals() -> list[str]:
+    """The parts of journals that this process has open."""
+    links = list(Path("/proc/self/fd").iterdir())
+    names = [str(link.readlink()) for link in links if link.is_symlink()]
+    return sorted(name for name in names if SUFFIX in name)
 
 
 def state_of(database: Path) -> dict[str, object]:
@@ -174,6 +183,21 @@ def test_a_backup_that_is_given_up_leaves_nothing(bench: Bench, tmp_path: Path) 
     assert not [path for path in tmp_path.iterdir() if "backup" in path.name]
 
 
+def test_a_backup_that_fails_leaves_no_file_open(
+    bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(path: Path) -> NoReturn:
+        raise StoreError(f"{path}: database or disk is full")
+
+    monkeypatch.setattr(backup, "open_writer", full)
+    before = open_journals()
+    with pytest.raises(StoreError, match="full"):
+        write_backup(bench.database, tmp_path / "a.backup", 1)
+    with pytest.raises(StoreError, match="full"), opened(bench.database):
+        pass
+    assert open_journals() == before
+
+
 def test_an_own_backup_is_adopted_as_somebody_new(bench: Bench, tmp_path: Path) -> None:
     row = Row(SPACE, b"m", b"M", 5, 0, b"", 3 << 22, 4)
     bench.committer.run([Merge("us-1", Chunk(OTHER_LOG, 0, 12, True, (row,), {}), {3 << 22: 4})], 1)
@@ -197,6 +221,26 @@ def test_an_own_backup_is_adopted_as_somebody_new(bench: Bench, tmp_path: Path) 
         assert opened_again.life.boot == 0
     finally:
         opened_again.close()
+
+
+def test_a_restore_that_is_cut_short_leaves_the_database(
+    bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.write(1)
+    file = tmp_path / "a.backup"
+    write_backup(bench.database, file, 1)
+    bench.write(2)
+    replace = Path.replace
+
+    def cut(path: Path, target: Path) -> Path:
+        if target == bench.database:
+            raise OSError("cut")
+        return replace(path, target)
+
+    monkeypatch.setattr(Path, "replace", cut)
+    with pytest.raises(StoreError, match="cut"):
+        adopt(file, bench.database, identity())
+    assert state_of(bench.database)["seq"] == 3
 
 
 def test_another_agents_backup_brings_a_cursor_on_its_log(bench: Bench, tmp_path: Path) -> None:
@@ -242,6 +286,21 @@ def test_a_damaged_database_is_not_backed_up(bench: Bench, tmp_path: Path) -> No
     with pytest.raises(StoreError, match=r"damaged|restore"):
         write_backup(broken, tmp_path / "a.backup", 1)
     assert not (tmp_path / "a.backup").exists()
+
+
+def test_a_database_whose_journal_is_damaged_is_not_backed_up(bench: Bench, tmp_path: Path) -> None:
+    for number in range(10):
+        bench.write(number)
+    (segment,) = segments(bench.database)
+    with segment.path.open("rb+") as file:
+        file.seek(segment.size // 4)
+        (byte,) = file.read(1)
+        file.seek(-1, os.SEEK_CUR)
+        file.write(bytes([byte ^ 1]))
+    os.close(segment.file)
+    with pytest.raises(StoreError, match="damaged"):
+        write_backup(bench.database, tmp_path / "x.backup", 1)
+    assert not (tmp_path / "x.backup").exists()
 
 
 def test_copies_are_made_beside_the_target(bench: Bench, tmp_path: Path) -> None:

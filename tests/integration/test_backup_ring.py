@@ -12,6 +12,7 @@ from redis import Redis
 
 from agent.store.lock import DATABASE
 from cluster.chaos import disks
+from cluster.commands.terminal import typed
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
@@ -150,7 +151,8 @@ async def test_what_only_the_replaced_database_had_can_be_imported(
         assert would["only_here"] == {"commits": 2, "cells": 2}
         code, output = await run("restore", file, "--config", config, "--dry-run")
         assert (code, "2 commits, 2 cells: lost, unless imported" in output) == (0, True)
-        assert f"tallyring import --quarantine {would['moved_to']}" in output.splitlines()
+        command = f"{typed('tallyring')} import --quarantine {would['moved_to']}"
+        assert command in output.splitlines()
         done = await Cli().answers("restore", file, "--config", config)
         url = ring["b"].url
         arguments = ("--quarantine", done["moved_to"], "--url", url)
@@ -290,7 +292,7 @@ async def test_the_runbooks_commands_do_what_the_page_says(
         await ring.stop("a")
         output = await runbook(ring, "Restore")
         assert "nothing was changed (--dry-run)" in output
-        assert "the agent will write as the new incarnation" in output
+        assert "the agent will write as a new incarnation" in output
         await ring.start("a")
         await shown_by(session, ring, ("a", "b"), {"m": 60})
         await send(session, ring["a"], "POST", "/v1/ring/members/c/remove", {"force": True})

@@ -57,7 +57,7 @@ async def is_nowhere(regions: Regions, board: str) -> None:
     for name in REGIONS:
         for window in ("all", "day"):
             where = path("boards", board, "entries", CHEAT) + f"?window={window}"
-            status, problem = await regions.ask(name, "GET", where)
+            status, problem = await regions.read(name, where)
             assert (status, problem["code"], problem["total"]) == (404, "not_ranked", 2)
             where = path("boards", board, "entries", "zoe") + f"?window={window}&neighbors=5"
             zoe = await regions.send(name, "GET", where)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 from agent.gossip.snapshots import _read_at
 from agent.startup.bootstrap import NOTE, PART
@@ -179,8 +180,9 @@ async def test_a_snapshot_that_was_killed_goes_on_from_its_byte(
         assert not (joiner.data_dir / NOTE).exists()
 
 
+@pytest.mark.parametrize("restarts", [True, False])
 async def test_a_snapshot_that_the_seed_has_no_more_is_fetched_anew(
-    session: aiohttp.ClientSession,
+    session: aiohttp.ClientSession, *, restarts: bool
 ) -> None:
     async with LocalRing(("a",), settings=SETTINGS) as ring:
         await filled(session, ring)
@@ -193,8 +195,12 @@ async def test_a_snapshot_that_the_seed_has_no_more_is_fetched_anew(
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(ring.start("z"))
             await eventually(in_the_middle)
-            ring.kill("a")
-            await ring.start("a")
+            if restarts:
+                ring.kill("a")
+                await ring.start("a")
+            else:
+                for snapshot in (ring["a"].data_dir / "snapshots").iterdir():
+                    snapshot.unlink()
         assert len(said(joiner, "snapshot_fetched")) == 1
         assert len(said(ring["a"], "snapshot_made")) == 2
         await complete(session, ring)

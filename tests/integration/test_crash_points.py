@@ -6,11 +6,11 @@ copy is what a crash would leave there, and is opened as the next process does i
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from random import Random
-from shutil import copyfile
+from typing import Any
 
 import pytest
 
@@ -22,6 +22,7 @@ from agent.entry import Entry
 from agent.repair.recount import recount
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
+from agent.replica.state import State
 from agent.store.schema import open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
@@ -99,6 +100,20 @@ def check_copy(path: Path, states: list[Cells], answered: int) -> None:
         store.close()
 
 
+def begun(bench: SqliteBench) -> SqliteStore:
+    """Its store, whose process has begun."""
+    store = store_of(bench)
+    store.begin(7)
+    bench.begin_anew()
+    return store
+
+
+def numbers_of(state: State) -> tuple[Any, ...]:
+    """All of a state that does not follow from cells."""
+    numbers = (state.inc, state.log, state.seq, state.lsn, state.hlc, state.records)
+    return numbers, state.vv, state.seen, state.fences, state.cursors
+
+
 def store_of(bench: SqliteBench) -> SqliteStore:
     assert isinstance(bench.store, SqliteStore)
     return bench.store
@@ -143,59 +158,74 @@ def test_every_answered_commit_is_found_whatever_step_the_process_died_at(
         check_copy(path, states, answered)
 
 
-@pytest.mark.parametrize("goes_on", [True, False])
-def test_a_lost_part_of_the_journal_is_noticed(on_disk: SqliteBench, *, goes_on: bool) -> None:
-    """A copy of the journal without its first segment: its commits are not there."""
-    assert isinstance(on_disk.store, SqliteStore)
-    store = on_disk.store
-    store.begin(7)
-    on_disk.begin_anew()
-    on_disk.add("m", 1)
-    first = store._journal
-    assert first is not None
-    lost = first.segment.path
-    with store._committing:
-        store._seal()
-    if goes_on:
-        on_disk.add("m", 1)
-    folder = on_disk.path.parent / "copy"
-    folder.mkdir()
-    for path in on_disk.path.parent.glob(f"{on_disk.path.name}*"):
-        if path != lost:
-            copyfile(path, folder / path.name)
-    copy = SqliteStore(folder / on_disk.path.name, IDENTITY)
-    try:
-        retired = copy.state().retired_because
-        assert retired is not None
-        assert "missing" in retired.detail
-        assert not copy.state().caught_up
-    finally:
-        copy.close()
-
-
-def reopened(bench: SqliteBench, change: Callable[[bytearray], None]) -> tuple[int, str]:
-    """(score, why the incarnation was retired) after 3 commits and a change of the journal."""
-    assert isinstance(bench.store, SqliteStore)
-    bench.store.begin(7)
-    bench.begin_anew()
-    for _ in range(3):
-        bench.add("m", 1)
-    journal = bench.store._journal
-    assert journal is not None
+@contextmanager
+def next_process(
+    bench: SqliteBench, damaged: Path, change: Callable[[bytearray], None] | None
+) -> Iterator[SqliteStore]:
+    """The store of the next process, from files of which one was changed; None: it is gone."""
     folder = bench.path.parent / "copy"
     folder.mkdir()
     for path in bench.path.parent.glob(f"{bench.path.name}*"):
         data = bytearray(path.read_bytes())
-        if path == journal.segment.path:
+        if path == damaged:
+            if change is None:
+                continue
             change(data)
         (folder / path.name).write_bytes(data)
-    copy = SqliteStore(folder / bench.path.name, IDENTITY)
-    try:
-        total = copy.load(ReadSet(totals={(bench.space, b"m")})).totals[bench.space, b"m"]
-        retired = copy.state().retired_because
-        return 0 if total is None else total.score, "" if retired is None else retired.detail
-    finally:
-        copy.close()
+    with closing(SqliteStore(folder / bench.path.name, IDENTITY)) as store:
+        yield store
+
+
+def segment_of(store: SqliteStore) -> Path:
+    assert store._journal is not None
+    return store._journal.segment.path
+
+
+def score_in(store: SqliteStore, bench: SqliteBench) -> int:
+    total = store.load(ReadSet(totals={(bench.space, b"m")})).totals[bench.space, b"m"]
+    return 0 if total is None else total.score
+
+
+def why_retired(store: SqliteStore) -> str:
+    retired = store.state().retired_because
+    return "" if retired is None else retired.detail
+
+
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_a_lost_part_of_the_journal_is_noticed(on_disk: SqliteBench, *, goes_on: bool) -> None:
+    """A copy of the journal without its first segment: its commits are not there."""
+    store = begun(on_disk)
+    on_disk.add("m", 1)
+    lost = segment_of(store)
+    with store._committing:
+        store._seal()
+    if goes_on:
+        on_disk.add("m", 1)
+    with next_process(on_disk, lost, None) as copy:
+        assert "missing" in why_retired(copy)
+        assert not copy.state().caught_up
+
+
+def test_what_stands_before_a_damaged_part_is_kept(on_disk: SqliteBench) -> None:
+    store = begun(on_disk)
+    for _ in range(3):
+        on_disk.add("m", 1)
+    first = segment_of(store)
+    with store._committing:
+        store._seal()
+    on_disk.add("m", 1)
+    with next_process(on_disk, first, flip(-1)) as copy:
+        assert score_in(copy, on_disk) == 2
+        assert "missing" in why_retired(copy)
+
+
+def reopened(bench: SqliteBench, change: Callable[[bytearray], None]) -> tuple[int, str]:
+    """(score, why the incarnation was retired) after 3 commits and a change of the journal."""
+    store = begun(bench)
+    for _ in range(3):
+        bench.add("m", 1)
+    with next_process(bench, segment_of(store), change) as copy:
+        return score_in(copy, bench), why_retired(copy)
 
 
 def flip(at: int) -> Callable[[bytearray], None]:
@@ -210,6 +240,36 @@ def test_a_damaged_record_retires_the_incarnation(on_disk: SqliteBench, at: int)
     score, why = reopened(on_disk, flip(HEADER_BYTES + at))
     assert score == 0
     assert "is damaged" in why
+
+
+@pytest.mark.parametrize("at", [HEADER_BYTES + 9, -1], ids=["first", "last"])
+def test_a_journal_that_decays_while_it_is_written_loses_nothing(
+    on_disk: SqliteBench, at: int
+) -> None:
+    """The process has all of it in memory, too."""
+    store = begun(on_disk)
+    on_disk.merge(cell("m", 5), to=1)
+    for _ in range(3):
+        on_disk.add("m", 1)
+    before, changes = numbers_of(store.state()), log_of(on_disk.snapshot())
+    path = segment_of(store)
+    data = bytearray(path.read_bytes())
+    flip(at)(data)
+    path.write_bytes(data)
+    store.flush()
+    assert not path.exists()
+    store.end()
+    on_disk.close()
+    check_copy(on_disk.path, [{row.key: row for _, row in changes}], 0)
+    again = SqliteStore(on_disk.path, IDENTITY)
+    assert numbers_of(again.state()) == before
+    again.close()
+
+
+def test_a_damaged_header_is_noticed(on_disk: SqliteBench) -> None:
+    score, why = reopened(on_disk, flip(3))
+    assert score == 0
+    assert "its header is damaged" in why
 
 
 @pytest.mark.parametrize("added", [b"\0" * 4096, b"\0\0\0"], ids=["zeros", "a few"])

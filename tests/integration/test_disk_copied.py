@@ -59,6 +59,27 @@ async def test_a_copy_is_refused_while_the_original_is_alive(
             await eventually(exact)
 
 
+async def test_a_copy_that_is_refused_again_and_again_stops_no_writes(
+    session: aiohttp.ClientSession,
+) -> None:
+    async with LocalRing(("a", "b"), settings=SETTINGS) as ring:
+        await define(session, ring, SUM)
+        await all_met(session, ring)
+        await copy_of(ring, "a")
+        first = (await ring_of(session, ring["a"]))["identity"]["incarnation"]
+        await refused_start(ring, "copy")
+
+        async def renewed() -> bool:  # now it is the younger one of the two
+            now = (await ring_of(session, ring["a"]))["identity"]["incarnation"]
+            return bool(now != first)
+
+        await eventually(renewed)
+        await refused_start(ring, "copy")
+        assert not (await ring_of(session, ring["a"]))["refuses"]
+        status, said = await answer(session, ring["a"], "POST", "/v1/counters/x", {"by": 1})
+        assert status == 200, said
+
+
 async def test_a_copy_that_was_cut_off_gives_way_and_what_it_took_counts(
     session: aiohttp.ClientSession,
 ) -> None:

@@ -158,3 +158,23 @@ async def test_an_erasure_is_confirmed_once_the_rank_store_has_it_too(tmp_path: 
         assert a.collector.status().unconfirmed == {"a": 1}
         in_redis = a.queue.state.lsn
         await eventually(lambda: a.queue.state.erased.all()[0].name is None)
+
+
+async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
+    tmp_path: Path,
+) -> None:
+    async with ring_of(tmp_path, ("a",)) as ring:
+        a = ring.agents["a"]
+        await a.do(Define("likes", check(Definition(rule="distinct"))))
+        for start in range(0, 10_000, 1_000):  # a pass reads them all
+            entries = [Entry("clip", actor=f"p{start + n}") for n in range(1_000)]
+            await a.do(Write((Group("likes", entries, range(len(entries))),)))
+        erased = 0
+
+        async def confirmed() -> bool:
+            nonlocal erased
+            erased += 1
+            await a.do(Erase(b"p%d" % erased, bytes(16)))
+            return a.collector.counts.confirmed > 10
+
+        await eventually(confirmed, 60.0)

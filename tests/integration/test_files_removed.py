@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -106,6 +107,18 @@ async def test_a_removed_file_is_written_back(used: Open, suffixes: list[str]) -
     again = SqliteStore(used.path, IDENTITY)
     assert again.life == newest
     again.close()
+
+
+async def test_a_folder_that_was_removed_with_the_one_above_it_is_written_back(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "above" / "data").mkdir(parents=True)
+    used = Open(tmp_path / "above" / "data")
+    shutil.rmtree(tmp_path / "above")
+    used.write()
+    used.store.end()
+    assert used.end() == used.path
+    assert lsn_in(used.path) == used.store.view.state.lsn
 
 
 async def test_a_moved_folder_can_be_moved_back(used: Open, tmp_path: Path) -> None:

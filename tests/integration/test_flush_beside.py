@@ -6,6 +6,7 @@ import asyncio
 import os
 import resource
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -15,17 +16,23 @@ from pathlib import Path
 import pytest
 import structlog
 
+from agent.boards.definition import COUNTERS
+from agent.boards.rules.base import Group
+from agent.entry import Entry
 from agent.errors import StoreError
-from agent.replica.final_marks import DeleteFinalChunks
+from agent.replica.entries import Write
+from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.store import readers as readers_module
 from agent.store import sqlite as sqlite_module
+from agent.store.commit_queue import CommitQueue
+from agent.store.committer import Committer
 from agent.store.flush import flush
 from agent.store.journal import UNUSED, opened
 from agent.store.readers import Readers
-from agent.store.schema import open_flusher, open_reader
+from agent.store.schema import BUSY_MS, open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-from tests.integration.store_rig import SqliteBench, cell, log_of
+from tests.integration.store_rig import NOW_MS, SqliteBench, cell, log_of
 from tests.waiting import eventually
 
 
@@ -56,6 +63,14 @@ def test_the_tables_are_written_by_another_process(
         assert beside._flusher.poll() is None
         on_disk.put(cell(member, 1))
     assert in_tables(beside.path) == [b"a", b"b"]
+
+
+def test_without_another_process_this_one_writes_the_tables(
+    beside: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "executable", "/nowhere/python")
+    beside.flush()
+    assert in_tables(beside.path) == [b"a"]
 
 
 def test_a_flush_that_a_full_memtable_starts_is_logged(
@@ -162,6 +177,42 @@ def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.Mo
     monkeypatch.undo()
     beside._is_vacuuming = False
     assert beside.mend([]) == 0
+
+
+def test_a_vacuum_waits_for_no_reader(beside: SqliteStore) -> None:
+    """What writes the tables would wait as well, and then all writes."""
+    beside._db.execute("PRAGMA wal_autocheckpoint = 0")
+    with closing(open_reader(beside.path)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT 1 FROM state").fetchone()
+        with ThreadPoolExecutor(1) as others:
+            assert not others.submit(beside.vacuum).result(BUSY_MS / 2_000)
+    assert beside.vacuum()
+
+
+async def test_a_copy_of_a_final_holds_up_no_writer_while_a_flush_runs(
+    beside: SqliteStore,
+) -> None:
+    readers = Readers(beside)
+    committer = Committer(beside, lambda _now_ms, inc: (inc + 1, inc + 1))
+    queue = CommitQueue(committer, lambda: NOW_MS, lambda _: None, readers)
+    queue.start()
+    flushed = threading.Event()
+    flush_running = beside._tables.submit(flushed.wait)
+    chunk = StoreFinalChunks(b"s", b"hash", ((0, b"rows"),), queue.state.erased)
+    async with asyncio.TaskGroup() as tasks:
+        kept = tasks.create_task(queue.submit(chunk))
+        for _ in range(5):  # turns, in which the writer thread would get it
+            await asyncio.sleep(0)
+        try:
+            async with asyncio.timeout(30):
+                await queue.submit(Write((Group(COUNTERS, [Entry("m", add=1)], [0]),)))
+        finally:
+            flushed.set()
+    assert flush_running.result()
+    assert kept.result().answer is True
+    await queue.stop()
+    readers.close()
 
 
 async def test_a_full_disk_ends_no_agent_and_a_damaged_table_does(

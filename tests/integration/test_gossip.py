@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import io
 import json
@@ -19,21 +20,24 @@ from agent.boards.definition import Definition, check
 from agent.boards.possible import aside_in
 from agent.boards.rules.base import Group
 from agent.crdt.cell import Row
+from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind as SlotKind
 from agent.crdt.slot import slot_of_replica
 from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Entry
 from agent.errors import ExchangeRefused, Unavailable
-from agent.gossip import frame, proof, wire
+from agent.gossip import frame, peer_connection, proof, wire
 from agent.gossip.frame import Call, Kind
+from agent.gossip.leaving import Leaving
 from agent.gossip.peer_call import CONTENT_TYPE, PATH
 from agent.limits import COUNTER_SLOT_MAX, INT64_MAX
 from agent.replica.board_changes import Define
+from agent.replica.departure import Phase
 from agent.replica.entries import Write
 from agent.replica.exchange import Boot, Chunk, Reading, Request, Sender
 from agent.replica.membership import agent_key
 from agent.replica.received import Merge
-from agent.replica.ring_changes import Announce, Fence
+from agent.replica.ring_changes import Announce, CaughtUp, ChangeAgent, Fence
 from tests.integration.gossip_rig import SECRET, Agent, running
 from tests.waiting import eventually
 
@@ -343,3 +347,51 @@ async def test_the_log_shows_exchanges_and_flushes(tmp_path: Path) -> None:
     # No sums: the two sides differ where an answer was lost on its way.
     for rows in ("rows_sent", "rows_received"):
         assert any(each.get(rows, 0) > 0 for each in events), rows
+
+
+async def test_the_log_of_another_agent_at_a_peers_address_is_read_anew(tmp_path: Path) -> None:
+    async with (
+        running(tmp_path, "a") as a,
+        running(tmp_path, "b", [a.url]),
+        running(tmp_path, "c", calls=False) as c,
+    ):
+        await eventually(lambda: "b" in a.peers.logs_read())
+        link = a.peers.link_of("b")
+        assert link is not None
+        link.url = c.url  # as after a change of addresses
+        await eventually(lambda: link.name == "c")
+        assert "c" not in a.peers.logs_read()
+        await eventually(lambda: "c" in a.peers.logs_read())
+        assert c.queue.state.log in a.queue.state.cursors
+
+
+async def test_an_agent_leaves_though_one_died_before_it_heard_of_that(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peer_connection, "DOWN_S", 1.0)
+    async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
+        leaving = Leaving(b.peers)
+        async with running(tmp_path, "c", [a.url]):
+            everybody = (a.queue, b.queue)
+            await eventually(lambda: all(len(q.state.ring.active()) == 3 for q in everybody))
+            await eventually(lambda: b.queue.state.caught_up)
+            await leaving.leave()
+            leaving._look(b.queue.state)
+            await eventually(lambda: not leaving.lacking())
+        async with asyncio.TaskGroup() as tasks:
+            left = tasks.create_task(leaving.run())
+            await eventually(lambda: a.queue.state.ring.was_removed("b"))
+            await a.do(ChangeAgent("c", Status.REMOVED))  # b has left, and does not hear of it
+            await eventually(lambda: leaving.phase == Phase.LEFT)
+            left.cancel()
+
+
+async def test_an_agent_that_knows_of_nobody_yet_is_not_complete(tmp_path: Path) -> None:
+    """Its ring would be itself, and it would agree with itself on all finals."""
+    async with running(tmp_path, "a", calls=False) as a:
+        assert a.queue.state.caught_up or await a.do(CaughtUp())
+        row = Row(b"\1space", b"m", slot_of_replica(SlotKind.UP, 9), 1, 1, b"", 9, 1)
+        await a.do(Merge("b", Chunk(77, 0, 1, False, (row,)), None))
+        state = a.queue.state
+        assert not state.caught_up
+        assert not state.has_caught_up(set(), founds_ring=True)

@@ -13,10 +13,12 @@ from agent.boards.due_marks import DueMark
 from agent.boards.rules.base import Group
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.series import Window
-from agent.crdt import hybrid_clock
+from agent.crdt import hybrid_clock, hyperloglog
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
+from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
+from agent.errors import Unavailable
 from agent.gossip import frame
 from agent.gossip.wire import pack_request, read_request
 from agent.limits import COUNTER_SLOT_MAX, INCARNATIONS_MAX, INT64_MAX
@@ -26,12 +28,13 @@ from agent.replica.collection import SetRetentionMarks
 from agent.replica.entries import Write
 from agent.replica.exchange import Boot, Chunk, ChunkLimits, PeerView, Sender, build_request
 from agent.replica.operation import Merged, Written
-from agent.replica.received import Merge
+from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import Announce
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
 from agent.store.schema import open_reader
 from agent.store.sqlite import SqliteStore
+from tests.integration.file_damage import edit
 
 NOW_MS = 1_800_000_000_000
 
@@ -64,6 +67,15 @@ def test_a_register_at_the_end_of_time_can_still_be_written(committer: Committer
     higher, lower = (committer.run([write("b", Entry("m", score=n))], NOW_MS) for n in (8, 3))
     assert scores(higher) == [8]
     assert scores(lower) == [8]  # of equal times the higher score
+
+
+def test_a_flag_beside_registers_stops_no_merge(committer: Committer) -> None:
+    """Both are counted, in whatever order they come."""
+    committer.run([Define("b", check(Definition(rule="unique")))], NOW_MS)
+    space = committer.state.catalog.board("b").space
+    flag = Row(space, b"m", bytes([Kind.FLAG]) + b"x", 1, 0, b"", 66, 1)
+    assert committer.run([merge(flag)], NOW_MS).answers == [Merged(True, 1)]
+    assert scores(committer.run([write("b", Entry("m", actor="v"))], NOW_MS)) == [1]
 
 
 def test_a_total_beyond_64_bits_is_stored_exactly_and_shown_cut(
@@ -129,3 +141,57 @@ def test_a_new_version_is_not_told_as_a_retired_incarnation(committer: Committer
     committer.run([Announce("eu", "http://eu", "1.0")], NOW_MS)
     assert not Announce("eu", "http://eu", "1.0").writes(committer.state)
     assert Announce("eu", "http://eu", "1.1").writes(committer.state)
+
+
+def test_a_damaged_cell_refuses_the_writes_of_its_member_alone(
+    committer: Committer, tmp_path: Path
+) -> None:
+    members = ["a", "b", "hot", "c", "d"]
+    writes = [write("counters", Entry(member, add=1)) for member in members]
+    committer.run(writes, NOW_MS)
+    store = committer._store
+    assert isinstance(store, SqliteStore)
+    store.flush()
+    edit(tmp_path / "t.db", "UPDATE cells SET major = major + 1 WHERE member = ?", b"hot")
+    commit = committer.run(writes, NOW_MS)
+    refused = [isinstance(answer, Unavailable) for answer in commit.answers]
+    assert refused == [member == "hot" for member in members]
+    assert [member for _, member, _ in commit.damaged] == [b"hot"]
+    scores = [answer.scores for answer in commit.answers if isinstance(answer, Written)]
+    assert scores == [([{"all": 2}],)] * 4
+
+
+def test_an_incarnation_that_no_table_can_hold_stops_no_flush(committer: Committer) -> None:
+    slot = slot_of_replica(Kind.INCARNATION, 2**64 - 1)
+    committer.run([merge(Row(RING_SPACE, b"us", slot, 1, 1, b"", 6, 1))], NOW_MS)
+    store = committer._store
+    assert isinstance(store, SqliteStore)
+    store.flush()
+    assert store.state().aside
+
+
+def test_visitors_of_an_imported_file_count_once(committer: Committer) -> None:
+    """Also where the ring has never heard of the incarnation that counted them."""
+    committer.run([Define("visits", check(Definition(rule="unique")))], NOW_MS)
+    space, cells = (
+        committer.state.catalog.board("visits").space,
+        dict[bytes, tuple[int, int, bytes]](),
+    )
+    visitors = [f"v{number}" for number in range(1_000)]
+    for visitor in visitors:
+        segment, index, rank = hyperloglog.place(visitor.encode())
+        slot = slot_of_replica(Kind.HLL, 777, segment.to_bytes(2))
+        cells[slot] = hyperloglog.offer(cells.get(slot), index, rank) or cells[slot]
+    rows = [Row(space, b"m", slot, *value, 777, 9) for slot, value in cells.items()]
+    committer.run([Import(tuple(rows))], NOW_MS)
+
+    def visit(some: list[str]) -> int:
+        entries = [Entry("m", actor=visitor) for visitor in some]
+        group = Group("visits", entries, range(len(entries)))
+        (answer,) = committer.run([Write((group,))], NOW_MS).answers
+        assert isinstance(answer, Written)
+        return answer.scores[0][-1]["all"]
+
+    before = visit(visitors[:1])
+    assert visit(visitors[:500]) == before
+    assert visit(visitors[500:]) == before

@@ -137,8 +137,7 @@ class Life:
         assert await regions.refuses(name, self.points, **key) == (410, "key_expired")
         likes = path("boards", self.likes, "actors", "clip")
         actors = (await regions.send(name, "GET", likes))["actors"]
-        assert actors[0] == "ann"
-        assert [actor[:8] for actor in actors[1:]] == ["~erased:"]
+        assert actors == ["ann"]  # the erased one counts, and is not shown
 
     async def lift(self, score: int) -> None:
         """Lift the ban: the member is back with all that it was given meanwhile."""

@@ -16,7 +16,7 @@ from cluster.commands.api import connection_to
 from cluster.commands.peer_client import call_peer
 
 SECRET = (b"a secret of the ring",)
-SILENCE_S = 0.3
+SILENCE_S = 2.0  # long enough to read the largest answer on a busy machine
 OURS = b"HTTP/1.1 200 OK\r\nContent-Type: application/x-tallyring\r\nContent-Length: %d\r\n\r\n"
 
 

@@ -13,7 +13,7 @@ from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.projection import follower
 from agent.projection.conditional_writer import ConditionalWriter, Moved
-from agent.projection.status import BoardState, Phase
+from agent.projection.status import Phase
 from agent.ranks.keys import Keys
 from agent.ranks.scripts import Change
 from tests.integration.projection_rig import NOW_MS, Rig
@@ -192,7 +192,7 @@ async def test_retire_removes_the_keys_and_a_new_definition_starts_anew(agent: R
         await agent.projected("points")
         agent.retire("points")
         await agent.projected("counters")
-        assert agent.projector.state_of("points", "all") == BoardState.REBUILDING
+        assert not agent.projector.serves(("points", "all"))
         assert await agent.redis.keys("lb:{s0}:points*") == []
         agent.define("points", rule="best", order="low")
         agent.write("points", [Entry("a", score=9)])

@@ -95,7 +95,8 @@ async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy: str
         assert not projector.memory.waiting()
 
 
-@pytest.mark.parametrize("share", [0.9, 0.99])
+# More than backfills may use. Of so small a server a hundredth is less than one request takes.
+@pytest.mark.parametrize("share", [0.9, 0.97])
 async def test_a_board_without_room_beside_its_old_set_is_filled_in_its_place(
     agent: Rig, share: float
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import astuple
 from itertools import pairwise
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.windows.spec import WindowSpec
+from agent.projection import backfill
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.rebuild_requests import REBUILDS_MAX, Rebuilds, RebuildState
 from agent.ranks import scripts
@@ -143,3 +145,28 @@ async def test_many_windows_are_changed_in_small_steps(
             await agent.serving({"ann": number + 1}, f"b{number}")
         await ended(agent, agent.projector.rebuild())
     assert max(sizes) < 40
+
+
+async def test_windows_that_are_computed_without_end_hold_up_no_rebuild(
+    agent: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backfill, "SCAN_CELLS_MAX", 50)  # a computation takes several slices
+    scores, form = agent.fill(2_000), {f"m{n}": 1 for n in range(2_000)}
+    agent.define("form", rule="sum", windows=(WindowSpec("last:3d"),))
+    agent.add("form", form)
+    over = asyncio.Event()
+
+    async def write() -> None:
+        """So each computation is outdated when it ends."""
+        while not over.is_set():
+            agent.add("form", {"m1": 1})
+            await asyncio.sleep(0)
+
+    async with agent.projecting(), asyncio.TaskGroup() as tasks:
+        await agent.serving(scores)
+        await agent.serving(form, board="form")
+        tasks.create_task(write())
+        try:
+            await ended(agent, agent.projector.rebuild(["points"]))
+        finally:
+            over.set()

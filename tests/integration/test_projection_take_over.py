@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
 from agent.projection.backfill import Backfill
 from agent.projection.status import Phase
+from agent.ranks.client import RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.keys import Keys
 from tests.integration.projection_rig import Reader, dying, rig
@@ -158,3 +161,43 @@ async def test_boards_are_claimed_only_as_far_as_both_agents_had_them(
             await eventually(clean)
             second.pull(first)
             await second.serving(scores | {"late": 3})
+
+
+async def test_agents_that_read_longer_than_a_lease_do_not_take_it_from_each_other(
+    server: EmbeddedValkey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As with tens of thousands of windows."""
+    hashes, lease_s, is_slow = RankClient.hashes, 0.4, False
+
+    async def slowly(its: RankClient, keys: Sequence[str]) -> list[dict[bytes, bytes]]:
+        found = await hashes(its, keys)
+        if is_slow and len(keys) > 2:
+            await asyncio.sleep(3 * lease_s)
+        return found
+
+    monkeypatch.setattr(RankClient, "hashes", slowly)
+    async with AsyncExitStack() as stack:
+        first, *others = agents = [
+            await stack.enter_async_context(
+                rig(tmp_path / name, server.url, agent=name, lease_s=lease_s)
+            )
+            for name in ("eu-1", "eu-2", "eu-3")
+        ]
+        for number in range(4):
+            first.define(f"b{number}", rule="sum", ties="shared")
+        first.add("b0", {"m": 1})
+        with dying():
+            async with first.projecting():
+                await first.serving({"m": 1}, board="b0")
+        is_slow = True
+        first.add("b0", {"m": 1})
+        for agent in others:
+            agent.pull(first)
+        for agent in agents:
+            await stack.enter_async_context(agent.projecting())
+        key = KEYS.board("b0", "all")
+
+        async def shown() -> bool:
+            return await first.redis.zscore(key, "m") == 2
+
+        await eventually(shown)

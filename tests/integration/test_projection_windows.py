@@ -16,7 +16,6 @@ from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.entry import Entry
 from agent.projection.backfill import Backfill
-from agent.projection.status import BoardState
 from agent.projection.window import EXPIRY_MARGIN_MS, Filling
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.keys import Keys
@@ -85,8 +84,8 @@ async def test_each_window_has_a_set_of_its_own(agent: Rig) -> None:
         meta = await agent.redis.hgetall(KEYS.meta("points", today))
         assert meta[b"window"] == today.encode()
         assert int(meta[b"end_ms"]) - int(meta[b"start_ms"]) == DAY_MS
-        assert agent.projector.state_of("points", "day:2025-10-01") == BoardState.READY
-        assert agent.projector.state_of("nothing", "all") == BoardState.REBUILDING
+        assert agent.projector.serves(("points", "day:2025-10-01"))
+        assert not agent.projector.serves(("nothing", "all"))
 
 
 async def test_windows_open_and_close_by_the_boards_clock(agent: Rig) -> None:

@@ -38,7 +38,7 @@ async def servers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 
 @pytest.fixture
 async def agent(servers: RankServers, tmp_path: Path) -> AsyncIterator[Rig]:
-    plain = f"redis://127.0.0.1:{(await servers.primary()).port}"
+    plain = (await servers.primary()).url
     async with rig(tmp_path / "eu", servers.url, plain_url=plain) as made:
         yield made
 
@@ -102,8 +102,8 @@ async def test_ranks_move_to_another_primary_under_writes(
 
         await eventually(taken_over)
         await agent.projected("points")
+        await eventually(lambda: counts.shown)
         counts.over = True
-    assert counts.shown
     async with agent.projecting():
         await agent.serving(counts.want)
 

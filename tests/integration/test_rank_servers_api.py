@@ -32,7 +32,7 @@ async def servers(
 @pytest.fixture
 async def api(servers: RankServers, tmp_path: Path) -> AsyncIterator[Api]:
     """One agent with an HTTP API in this process, and an empty rank store."""
-    plain_url = f"redis://127.0.0.1:{(await servers.primary()).port}"
+    plain_url = (await servers.primary()).url
     async with Redis.from_url(plain_url) as redis:
         await redis.flushall()
     clock = ManualClock(test_api_reads.ms(test_api_reads.MONDAY))

@@ -16,7 +16,8 @@ from agent.boards.rules.base import Group
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
-from agent.errors import ExchangeRefused
+from agent.errors import ExchangeRefused, StoreError
+from agent.repair import cell_scrubber
 from agent.repair.page_compare import Findings
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
@@ -173,6 +174,19 @@ async def test_two_recounts_at_once_put_a_sum_right_once(tmp_path: Path) -> None
             assert not await cell_scrubber.recount()
 
 
+async def test_a_recount_ends_where_very_much_is_written_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SQLite keeps all of that for as long as it reads one moment."""
+    async with running(tmp_path, "a") as agent:
+        await agent.add("m", 1)
+        await agent.readers.flush()
+        assert not await agent.cell_scrubber.recount()
+        monkeypatch.setattr(cell_scrubber, "WAL_BYTES_MAX", 0)
+        with pytest.raises(StoreError, match="tried again later"):
+            await agent.cell_scrubber.recount()
+
+
 async def test_damage_to_a_stopped_agent_is_mended(tmp_path: Path) -> None:
     async with ring(tmp_path) as agents:
         await fill(tmp_path, agents)
@@ -271,7 +285,8 @@ async def test_a_damaged_cell_that_no_agent_has_costs_that_cell_alone(
         async with running(tmp_path, "us", [eu.url], repairs=True) as us:
             agents = {"eu": eu, "us": us}
             await eventually(lambda: _is(us, "last", 5), PATIENCE_S)
-            assert "lost" in dict(eu.peers.incidents.recent())["tail_lost"]
+            # The incident is noted a moment after the cell is deleted.
+            await eventually(lambda: "tail_lost" in dict(eu.peers.incidents.recent()))
             assert not eu.peers.damaged
             await eu.add("m", 2)
             await eventually(lambda: _is(us, "m", 2))

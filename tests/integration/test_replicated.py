@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import aiohttp
 
+from agent.api.consistency import Position
+from agent.boards.rules.base import Group
+from agent.entry import Entry
+from agent.replica.entries import Write
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
+from tests.integration.gossip_rig import now_ms, running
 from tests.waiting import eventually
 
 SHORT = {"gossip": {"replicated_s": 0.5, "backoff_max_s": 0.2}}
@@ -104,3 +110,27 @@ async def test_an_agent_of_the_same_region_does_not_count(session: aiohttp.Clien
         await ring.add("b")
         status, answer = await post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1})
         assert (status, answer["value"]) == (200, 3)
+
+
+async def test_a_retry_waits_for_the_write_that_it_repeats(tmp_path: Path) -> None:
+    entry = Entry("ann", add=30, key="match-1", at=now_ms())
+    write = Write((Group("counters", [entry], range(1)),))
+    async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
+        async with running(tmp_path, "c", [a.url]) as c:
+            await b.add("first", 1)
+
+            async def met() -> bool:
+                state = b.queue.state
+                return b.peers.holds("c", state.inc, state.seq)
+
+            await eventually(met)
+        await a.queue.submit(write)  # c has ended, and does not get it
+
+        async def merged() -> bool:
+            return await b.total("ann") == 30
+
+        await eventually(merged)
+        retry = (await b.queue.submit(write)).state
+        assert not b.peers.holds("c", retry.inc, retry.seq)
+        assert not Position(retry.inc, retry.seq, retry.lsn).covered(c.queue.state)
+        assert (await b.queue.submit(write)).state.seq == retry.seq  # one commit for both

@@ -10,7 +10,7 @@ import aiohttp
 from cluster.checker.scores import check_everything
 from cluster.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing
-from tests.integration.local_ring_rig import add, define, scores, send
+from tests.integration.local_ring_rig import add, define, ring_of, scores, send
 from tests.waiting import eventually
 
 # What a proxy refuses is looked for again soon; nothing else is changed.
@@ -153,3 +153,18 @@ async def test_direct_readers_see_what_the_api_says_on_every_kind_of_board(
             return (await check_everything(ring.agents.values(), expectation)).equal
 
         await eventually(equal)
+
+
+async def test_an_agent_whose_only_seed_is_itself_founds_a_ring(
+    session: aiohttp.ClientSession,
+) -> None:
+    """So that all agents of a ring, also the first one, can have one list of seeds."""
+    async with LocalRing((), settings=SETTINGS) as ring:
+        agent = await ring.add("a", start=False)
+        ring.change("a", "ring", "seeds", [agent.advertise])
+        await ring.start("a")
+
+        async def is_complete() -> bool:
+            return bool((await ring_of(session, agent))["identity"]["complete"])
+
+        await eventually(is_complete)

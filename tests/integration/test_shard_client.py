@@ -78,7 +78,10 @@ async def test_after_an_unexpected_error_a_write_may_have_been_counted() -> None
             await shards.ask(1, "echo", msgspec.msgpack.encode("write"))
 
 
-async def test_however_many_calls_wait_another_one_is_answered() -> None:
+async def test_however_many_calls_wait_another_one_is_answered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(shard_client, "CONNECT_S", 10.0)  # for so many at once on a busy machine
     waiting, over = list[object](), asyncio.Event()
     many = 120  # more than aiohttp's limit, and less than a server's backlog
 
@@ -118,3 +121,33 @@ async def test_a_long_answer_is_read_to_its_end(monkeypatch: pytest.MonkeyPatch)
     ):
         read = len(await response.read())
     assert read == sent > 0
+
+
+async def test_calls_that_waited_behind_a_hanging_one_are_refused_unsent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    received, goes_on = list[object](), asyncio.Event()
+
+    async def answer(request: web.Request) -> web.Response:
+        received.append(msgspec.msgpack.decode(await request.read()))
+        await goes_on.wait()
+        return web.Response(status=500)
+
+    async with other_shard(answer) as shards, asyncio.TaskGroup() as tasks:
+
+        async def ask(name: str) -> BaseException | None:
+            try:
+                await shards.ask(1, "echo", msgspec.msgpack.encode(name))
+            except (Indefinite, Unavailable) as error:
+                return error
+            return None
+
+        first = tasks.create_task(ask("first"))
+        await eventually(lambda: received)
+        monkeypatch.setattr(shard_client, "WAITED_S", 0.0)
+        others = [tasks.create_task(ask(name)) for name in "ab"]
+        await asyncio.sleep(0)
+        goes_on.set()
+    assert isinstance(first.result(), Indefinite)
+    assert [type(other.result()) for other in others] == [Unavailable] * 2
+    assert received == [["first"]]

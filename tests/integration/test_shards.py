@@ -284,6 +284,23 @@ async def test_a_process_that_is_killed_is_back_and_nothing_is_lost_or_doubled(
     await eventually(shown)
 
 
+async def test_a_process_that_is_stopped_alone_is_back(
+    region: LocalAgent, session: aiohttp.ClientSession
+) -> None:
+    """SIGTERM to one of them, by an operator say, is not the end of a shard."""
+    stopped, port = process_at(region.port + 1), region.port + 1
+    os.kill(stopped, signal.SIGTERM)
+
+    async def is_back() -> bool:
+        try:
+            status, _ = await ask(session, "GET", f"http://127.0.0.1:{port}/readyz")
+            return status == 200 and process_at(port) != stopped
+        except (aiohttp.ClientConnectionError, AssertionError):  # it listens no more
+            return False
+
+    await eventually(is_back)
+
+
 async def test_the_processes_of_a_region_end_with_the_one_that_started_them() -> None:
     settings = {**SETTINGS, "ring": {**SETTINGS["ring"], "shards": 2}}
     async with LocalRing(["eu"], settings=settings) as ring:

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections import Counter
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
+from agent.config import parse
+from agent.shards import config_of
+from agent.store.identity import Identity
 from agent.store.lock import DATABASE
+from agent.store.split import check_shards
+from agent.store.sqlite import SqliteStore
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
-from tests.integration.local_ring_rig import SETTINGS, all_met
+from tests.integration.local_ring_rig import SETTINGS, all_met, refused_start
 from tests.integration.regions_rig import at
 from tests.waiting import eventually
 
@@ -134,6 +142,48 @@ async def test_a_ring_is_split_twice_under_writes() -> None:
         assert (ring["eu"].data_dir / DATABASE).exists(), "the file from before is kept"
 
 
+async def test_no_scores_are_hidden_by_another_number_of_shards(
+    session: aiohttp.ClientSession,
+) -> None:
+    ports = {"eu": free_port(count=2)}
+    async with LocalRing(("eu",), settings=SETTINGS, ports=ports) as ring:
+        agent, counter = ring["eu"], f"{ring['eu'].url}/v1/counters/x"
+
+        def set_shards(shards: int) -> None:
+            ring.change("eu", "ring", "shards", shards)
+            ring.change("eu", "ring", "machines", [agent.url] if shards > 1 else [])
+            agent.shards = shards
+
+        async def add(by: int) -> int:
+            async with session.post(counter, json={"by": by}) as response:
+                return int((await response.json())["value"])
+
+        assert await add(1) == 1
+        await ring.stop("eu")
+        set_shards(2)
+        assert "run 'tallyring ring split'" in await refused_start(ring, "eu")
+        line = ("ring", "split", "--config", str(agent.config))
+        set_shards(4)  # too many at once
+        assert "double ring.shards once" in (await Cli().call(*line)).output
+        set_shards(2)
+        assert (await Cli().call(*line)).exit_code == 0
+        set_shards(1)  # nothing has used the shards yet
+        await ring.start("eu")
+        assert await add(10) == 11
+        await ring.stop("eu")
+        set_shards(2)
+        again = await Cli().call(*line)
+        assert (again.exit_code, "lacks writes" in again.output) == (1, True), again.output
+        for shard in range(2):
+            shutil.rmtree(agent.data_dir / f"shard-{shard}-of-2")
+        assert (await Cli().call(*line)).exit_code == 0
+        await ring.start("eu")
+        assert await add(100) == 111
+        await ring.stop("eu")
+        set_shards(1)
+        assert "can't be lowered" in await refused_start(ring, "eu")
+
+
 async def test_a_final_stays_what_it_was() -> None:
     ports = {name: free_port(count=2) for name in ("eu", "us")}
     async with (
@@ -187,3 +237,18 @@ async def test_a_final_stays_what_it_was() -> None:
         after = await certified("eu")
         assert after is not None
         assert after["entries"] == before["entries"], "its order does not go with the board"
+
+
+@pytest.mark.parametrize("damaged", [1, 2])
+def test_a_damaged_file_leaves_the_other_shards_to_start(tmp_path: Path, damaged: int) -> None:
+    document = {
+        "agent": {"region": "eu", "listen": "127.0.0.1:7401", "data_dir": str(tmp_path)},
+        "ring": {"name": "r", "secret_file": "secret", "shards": 2},
+    }
+    config = parse(document, tmp_path, {})
+    folders = [tmp_path, *(config_of(config, shard).agent.data_dir for shard in range(2))]
+    for folder in folders:
+        folder.mkdir(exist_ok=True)
+        SqliteStore(folder / DATABASE, Identity("r", "eu", "eu", 5, 50)).close()
+    (folders[damaged - 1] / DATABASE).write_bytes(bytes(4096))
+    check_shards(config)

@@ -8,6 +8,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from typing import NoReturn
 
 import pytest
 import sqlite_utils
@@ -287,6 +288,21 @@ def test_a_total_that_is_no_number_refuses_its_member_and_nobody_else(
         assert [type(each) for each in commit.answers] == [answer]
 
 
+@pytest.mark.parametrize("damaged", ["x'00'", "'text'", "0.5", "7"])
+def test_a_cell_with_a_damaged_fingerprint_is_written_anew(
+    on_disk: SqliteBench, damaged: str
+) -> None:
+    store = store_of(on_disk)
+    on_disk.add("ann", 1)
+    store.flush()
+    on_disk.add("ann", 2)
+    with closing(sqlite3.connect(on_disk.path)) as db, db:
+        db.execute(f"UPDATE cells SET print = {damaged} WHERE member = CAST('ann' AS BLOB)")
+    store.flush()
+    (row,) = on_disk.snapshot().tables().rows_of_member(on_disk.space, b"ann", 10)
+    assert row.major == 3
+
+
 def test_the_settings_that_durability_stands_on(on_disk: SqliteBench) -> None:
     pragma = {
         name: store_of(on_disk)._db.execute(f"PRAGMA {name}").fetchone()[0]
@@ -347,3 +363,53 @@ def test_a_damaged_board_is_not_taken_for_what_it_was_defined_as(on_disk: Sqlite
     catalog = on_disk.committer.state.catalog
     assert catalog.find("whole") is not None
     assert catalog.find("torn") is None
+
+
+def test_a_write_that_comes_while_a_process_ends_is_there_at_the_next_start(
+    on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = store_of(on_disk)
+    on_disk.add("ann", 1)
+    flush = store.flush
+
+    def flush_before_a_write() -> None:
+        flush()
+        monkeypatch.undo()
+        on_disk.add("ann", 1)
+
+    monkeypatch.setattr(store, "flush", flush_before_a_write)
+    store.end()
+    on_disk.reopen()
+    owner = (on_disk.space, b"ann")
+    assert on_disk.snapshot().totals_of([owner])[owner].score == 2
+
+
+def test_where_it_is_unknown_what_was_stored_the_tables_stay_behind(
+    on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = store_of(on_disk)
+    on_disk.add("ann", 1)
+    before = store.view.number
+    with monkeypatch.context() as disk:
+        disk.setattr(os, "fdatasync", failing)
+        disk.setattr(os, "ftruncate", failing)
+        with pytest.raises(StoreError, match="does the disk fail"):
+            on_disk.add("ann", 1)
+    store.flush()
+    with closing(sqlite3.connect(on_disk.path)) as db:
+        assert db.execute("SELECT commits FROM state").fetchone()[0] <= before
+
+
+def test_a_process_that_finds_no_room_for_its_journal_ends_in_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = SqliteStore(tmp_path / "full.db", IDENTITY)
+    with monkeypatch.context() as disk:
+        disk.setattr(os, "write", failing)
+        with pytest.raises(OSError, match="fails"):
+            store.begin(7)
+    store.close()
+
+
+def failing(*_: object) -> NoReturn:
+    raise OSError(errno.EIO, "fails")

@@ -13,7 +13,6 @@ import time
 from pathlib import Path
 from select import select
 from tempfile import mkdtemp
-from textwrap import indent
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -107,11 +106,10 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
     """The README's first write and read work in these regions, by curl and by the client."""
     text = sections(page("README.md"), 2)["The first write and read"]
     text = text.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
-    write, read, client = (block.body for block in fences(text))
+    write, read, client, _ = (block.body for block in fences(text))
     shell(write, '"score"')
     shell(read, '"score":90,')
-    script = f"import asyncio\n\nasync def main():\n{indent(client, '    ')}\n\nasyncio.run(main())"
-    command = [sys.executable, "-c", script]
+    command = [sys.executable, "-c", client]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert done.stdout.endswith(" 120\n"), done.stderr
 

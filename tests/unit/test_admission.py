@@ -132,7 +132,8 @@ def test_an_agent_has_caught_up_when_it_has_read_the_logs_of_all_peers() -> None
     assert restored.has_caught_up({"a"}, founds_ring=False)
     alone = replace(restored, ring=type(a.state.ring)())
     assert not alone.has_caught_up((), founds_ring=False), "its seeds know of peers"
-    assert alone.has_caught_up((), founds_ring=True)
+    assert not alone.has_caught_up((), founds_ring=True), "it has begun to read a log"
+    assert replace(alone, cursors={}).has_caught_up((), founds_ring=True)
 
 
 def test_agents_that_lost_their_files_at_once_do_not_take_each_other_for_the_ring() -> None:

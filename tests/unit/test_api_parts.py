@@ -23,6 +23,7 @@ from agent.api.http.connections import _raise_descriptors
 from agent.api.http.route import Query
 from agent.api.http.router import Router
 from agent.boards.catalog import Catalog
+from agent.boards.definition import Definition
 from agent.errors import Malformed, MethodNotAllowed, NotFound, Refused, TooLarge, Unavailable
 from agent.repair.audit import AuditState, Report
 from agent.replica.membership import Ring
@@ -143,13 +144,15 @@ class Nested(msgspec.Struct, forbid_unknown_fields=True):
     [
         (Items, {"entires": []}, "known here: entries"),
         (Items, {"entries": [{"member": "m", "ad": 1}]}, "known here: member, add"),
+        (Items, {"entries": ["m"]}, "known here: member, add"),
+        (Definition, {"rule": "sum", "ties": "random"}, "known here: first, last, member, shared"),
         (Nested, {"items": [{"entries": [{"member": "m"}, {"name": "m"}]}]}, "member, add"),
         (Nested, {"items": [], "by_name": {"x": {"entry": []}}}, "known here: entries"),
         (Nested, {"items": [], "by_names": {}}, "known here: items, by_name"),
     ],
 )
-def test_an_unknown_field_is_told_which_ones_are_known(type_: Any, body: Any, hint: str) -> None:
-    with pytest.raises(Malformed, match="unknown field") as caught:
+def test_what_is_unknown_is_told_with_what_is_known(type_: Any, body: Any, hint: str) -> None:
+    with pytest.raises(Malformed) as caught:
         Decoder(type_).decode(msgspec.json.encode(body), JSON)
     assert caught.value.hint.endswith(hint)
 

@@ -197,6 +197,15 @@ def test_what_may_have_been_done_is_repeated_only_where_that_is_harmless() -> No
         call.failed(region, BROKEN, 0)
 
 
+def test_one_doubtful_try_makes_a_call_doubtful() -> None:
+    call = Call([Region("eu")], 0, timeout_s=2)
+    call.failed(call.next(0)[0], Unreachable("the connection broke"), 0)
+    call.failed(call.region, Unreachable("refused", definite=True), 2)
+    with pytest.raises(Unreachable, match="refused") as last:
+        call.next(2)
+    assert not last.value.definite
+
+
 def test_the_last_error_is_raised_where_no_time_is_left() -> None:
     call = Call([Region("eu")], 0, timeout_s=2)
     call.failed(call.next(0)[0], BUSY, 0)
@@ -233,6 +242,7 @@ def test_answers_that_no_agent_gave_are_told_apart() -> None:
     error = error_of(404, {}, b"<html>nothing here</html>")
     assert isinstance(error, Refused)
     assert "nothing here" in str(error)
+    assert isinstance(error_of(413, {}, b"<html>too large</html>"), tallyring.TooLarge)
     newer = error_of(503, {"Retry-After": "7"}, b'{"code": "asleep", "definite": true}')
     assert isinstance(newer, tallyring.Unavailable)
     assert (newer.code, newer.retry_after_s) == ("asleep", 7)
@@ -363,3 +373,10 @@ def test_the_page_of_the_client_has_its_limits() -> None:
     for name, value in shown.items():
         module, _, constant = name.rpartition(".")
         assert f"{getattr(importlib.import_module(module), constant):,}" == value, name
+
+
+def test_a_key_of_its_own_needs_the_time_of_the_event() -> None:
+    with pytest.raises(ValueError, match="at: missing"):
+        Entry("b", "m", add=1, key="match-7")
+    assert Entry("b", "m", add=1, key="match-7", at=7).key == "match-7"
+    assert Entry("b", "m", add=1).key != Entry("b", "m", add=1).key

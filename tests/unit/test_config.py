@@ -91,12 +91,26 @@ def test_a_time_that_never_comes_is_refused(value: float) -> None:
         _parsed(gossip={"interval_s": value})
 
 
+@pytest.mark.parametrize(
+    ("section", "name", "value"), [("api", "late_ms_max", 0), ("redis", "port", 99_999)]
+)
+def test_a_number_that_is_of_no_use_is_refused(section: str, name: str, value: int) -> None:
+    with pytest.raises(ConfigError, match=rf"{section}\.{name}"):
+        _parsed(**{section: {name: value}})
+
+
 async def test_an_address_of_redis_that_cant_be_used_is_refused_without_its_password() -> None:
     with pytest.raises(ConfigError) as scheme:
         _parsed(redis={"url": "redi://:hunter2@127.0.0.1:6379/0"})
-    config = _parsed(redis={"url": "redis://:hunter2@127.0.0.1:port/0"})
-    with pytest.raises(ConfigError) as port:
-        await RankStore.open(config)
-    for found in (scheme, port):
+    refused = [scheme]
+    for url in (
+        "redis://:hunter2@127.0.0.1:port/0",
+        "redis://u:hunter2/x@127.0.0.1/0",  # the slash ends the host, as it is read
+        "redis://:hunter2@127.0.0.1/0?color=red",
+    ):
+        with pytest.raises(ConfigError) as found:
+            await RankStore.open(_parsed(redis={"url": url}))
+        refused.append(found)
+    for found in refused:
         assert "redis.url" in str(found.value)
         assert "hunter2" not in str(found.value)

@@ -253,7 +253,7 @@ def test_buckets_that_become_a_window_go_on_and_the_other_way_round() -> None:
 
 @pytest.mark.parametrize(
     ("added", "now_ms"),
-    [(ALL, NOW_MS), (SEASON, NOW_MS + 2 * DAY_MS)],
+    [(ALL, NOW_MS), (SEASON, NOW_MS + 2 * DAY_MS), (SEASON, NOW_MS + 365 * DAY_MS)],
 )
 def test_a_window_that_has_begun_and_never_begins_again_can_not_be_added(
     added: WindowSpec, now_ms: int

@@ -9,9 +9,9 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.due_marks import DueMark
-from agent.boards.windows.record_buckets import keys_series
+from agent.boards.windows.record_buckets import compensation_slot, keys_series
 from agent.boards.windows.series import KEYS
-from agent.crdt.slot import Kind, key_in, slot_of_key
+from agent.crdt.slot import Kind, key_in
 from agent.entry import Entry
 from agent.replica.apply import apply
 from agent.replica.board_changes import Define, Reset
@@ -73,10 +73,31 @@ def test_one_key_in_three_regions_counts_once_in_every_order(order: tuple[str, .
         assert (agent.score("b", "all"), agent.score("b", TODAY)) == (0 + 1 + 2 + 5, 8)
         compensations = {(row.slot, row.value) for row in agent.of_kind(Kind.COMPENSATION)}
         assert compensations == {
-            (slot_of_key(Kind.COMPENSATION, b"k", INCS[name]), (5, 0, b"")) for name in ("b", "c")
+            (compensation_slot(b"k", INCS[name], NOW_MS), (5, 0, b"")) for name in ("b", "c")
         }
         later = NOW_MS + 60_000
         assert agent.one("b", keyed("k"), now_ms=later)[1].counted_ms == NOW_MS, "the first stands"
+
+
+def test_a_key_that_is_used_again_counts_once_each_time() -> None:
+    agents = three(DAILY)
+    for day in range(3):
+        then = NOW_MS + day * DAY_MS
+        for agent in agents:
+            agent.one("b", keyed("daily-bonus", at=then), now_ms=then)
+        meet(*agents, now_ms=then)
+        check_equal(agents)
+        assert {agent.score("b", "all") for agent in agents} == {5 * (day + 1)}
+
+
+def test_a_record_of_a_time_before_1970_stops_no_merge() -> None:
+    a, b, c = three(DAILY)
+    a.one("b", keyed("k"), now_ms=NOW_MS)
+    b.one("b", keyed("k"), now_ms=NOW_MS + 1)
+    (faulty,), (record,) = b.of_kind(Kind.RECORD), a.of_kind(Kind.RECORD)
+    c.take(faulty._replace(minor=-1))
+    c.take(record)
+    assert c.score("b", "all") == 5
 
 
 def test_other_content_elsewhere_conflicts_everywhere_and_the_first_stands() -> None:
@@ -111,9 +132,9 @@ def test_different_windows_count_once_in_each_that_anybody_knew() -> None:
     for agent in (a, b):
         assert (agent.score("b", "all"), agent.score("b", "day:2026-12-01")) == (5, 5)
     (compensation,) = a.of_kind(Kind.COMPENSATION)
-    assert (compensation.space, key_in(compensation.slot)) == (
+    assert (compensation.space, compensation.slot) == (
         a.space("b", "all"),
-        (b"k", INCS["b"]),
+        compensation_slot(b"k", INCS["b"], then),
     )
 
 
@@ -221,6 +242,18 @@ def test_a_late_record_counts_and_is_not_kept() -> None:
     before = a.cells()
     a.take(*b.of_kind(Kind.RECORD))
     assert (a.commits[-1].alarms.late_facts, a.cells()) == (0, before), "once"
+
+
+def test_importing_a_file_whose_keys_are_forgotten_raises_the_alarm() -> None:
+    a, _ = three(DAILY, names="ab")
+    lost = CoreAgent("d")
+    lost.pull(a)
+    lost.one("b", keyed("k"))
+    a.one("b", keyed("k"), now_ms=NOW_MS + 1)  # the client's retry
+    collected(a)
+    a.must(Import(tuple(lost.rows())))
+    assert a.score("b", "all") == 10, "the retry counts again: its key is forgotten"
+    assert a.commits[-1].alarms.late_facts == 1
 
 
 def test_a_late_record_alone_brings_its_slots() -> None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from agent.replica.exchange import Boot
-from agent.store.journal import Changes, Journal, Numbers, opened
+from agent.store import journal as journal_module
+from agent.store.journal import Changes, Journal, Numbers, Segment, opened, segments
 
 FROZEN: str = json.loads(
     (Path(__file__).parents[1] / "golden" / "journal-v1.json").read_text("utf-8")
@@ -42,3 +45,20 @@ def test_golden_bytes_are_read(tmp_path: Path) -> None:
     (changes,) = segment.changes()
     assert (segment.boot, segment.first) == (Boot(3, 99), 7)
     assert changes == CHANGES
+
+
+def test_the_next_segment_is_found_where_one_is_flushed_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journal = Journal(tmp_path / "t.db", Boot(3, 99))
+    journal.begin(7)
+
+    def flushed(path: Path) -> Segment:
+        monkeypatch.undo()
+        before = journal.segment
+        journal.begin(8)
+        before.remove()
+        return opened(path)
+
+    monkeypatch.setattr(journal_module, "opened", flushed)
+    assert [segment.first for segment in segments(tmp_path / "t.db")] == [8]

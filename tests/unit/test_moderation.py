@@ -23,6 +23,7 @@ from agent.replica.operation import Operation
 from agent.store import committer
 from tests.unit.core_agents import (
     DAILY,
+    HOUR_MS,
     KEY_16,
     NOW_MS,
     ban,
@@ -49,6 +50,21 @@ def counted(monkeypatch: pytest.MonkeyPatch, owner: object, name: str) -> list[s
 
 
 # --- bans ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("first", ["ban", "lift"])
+def test_a_ban_for_ever_outlives_a_short_one_of_another_region(first: str) -> None:
+    end_ms = NOW_MS + HOUR_MS
+    a, b, c = three(DAILY, names="abc")
+    a.must(ban(until_ms=end_ms))
+    b.must(ban())
+    a.must(lift(expired=True), now_ms=end_ms)
+    for agent in (b, a) if first == "ban" else (a, b):
+        c.pull(agent, now_ms=end_ms)
+    assert c.state.bans.hides(b"m", "b")
+    meet(a, b, c, now_ms=end_ms)
+    check_equal([a, b, c])
+    assert a.state.bans.hides(b"m", "b")
 
 
 def test_a_ban_hides_and_its_lift_shows_again() -> None:

@@ -10,7 +10,17 @@ from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Entry
 from agent.replica.entries import Write
 from agent.replica.moderation import Retract
-from tests.unit.core_agents import NOW_MS, RESULTS, TODAY, WEEK, check_equal, meet, three, write
+from tests.unit.core_agents import (
+    HOUR_MS,
+    NOW_MS,
+    RESULTS,
+    TODAY,
+    WEEK,
+    check_equal,
+    meet,
+    three,
+    write,
+)
 
 
 def result(key: str, score: int, at: int = NOW_MS) -> Write:
@@ -96,3 +106,19 @@ def test_where_a_result_was_found_it_is_taken_back_too() -> None:
         a.space("b", WEEK),
     }
     a.check()
+
+
+def test_a_retraction_reaches_windows_that_have_taken_the_place_of_those_that_it_knew() -> None:
+    day, hour = (
+        Definition(rule="sum", results="keep", windows=(WindowSpec(name),))
+        for name in ("day", "hour")
+    )
+    a, b = three(day, names="ab")
+    later = NOW_MS + HOUR_MS
+    b.define("b", hour, now_ms=later)
+    for agent in (a, b):
+        agent.write("b", Entry("m", add=5, key="k", at=later), now_ms=later)
+    a.must(Retract("b", b"m", b"k", later, ()), now_ms=later)
+    meet(a, b, now_ms=later)
+    check_equal([a, b])
+    assert b.score("b", "hour:2026-11-30T14") == 0

@@ -303,3 +303,12 @@ def test_the_order_of_candidates_does_not_change_with_time() -> None:
     old, new = heaviest.weight_of(100 * ONE, 0, decay), heaviest.weight_of(2 * ONE, 6, decay)
     assert new > old
     assert heaviest.offer([(1, old, b"old")], b"new", new) == (0, (2, new, b"new"))
+
+
+def test_an_entry_of_a_clock_that_was_ahead_weighs_no_more_than_others() -> None:
+    cells: dict[Key, Value] = {}
+    count(
+        cells, (b"m", 3, NOW_MS + 24 * HOUR_MS), half_life_ms=HOUR_MS, now_ms=NOW_MS + 24 * HOUR_MS
+    )
+    for inc in (1, 2):  # the agent whose clock it was, and another one
+        assert count(cells, (b"m", 1, NOW_MS), inc=inc, half_life_ms=HOUR_MS) == [3 + inc]

@@ -158,7 +158,7 @@ class Auth:
             )
 
     def _token(self, header: str) -> Token:
-        hint = "send the header 'Authorization: Bearer TOKEN'"
+        hint = "send 'Authorization: Bearer TOKEN'; with tallyring, --token or TALLYRING_TOKEN"
         if header[: len(_BEARER)].lower() != _BEARER:
             raise Unauthorized("this route needs a token", hint=hint)
         text = header[len(_BEARER) :].strip()

@@ -37,6 +37,8 @@ _ERROR = re.compile(r"(?s)(?P<what>.*?)(?: - at `(?P<key>key in )?\$\.?(?P<path>
 _A_NUMBER = re.compile(
     r"Expected `(int \| )?float( \| null)?`( that's a multiple of 1\.0)?"
 )  # every number of a body is a whole one
+# Errors whose hint is what is known there: the fields of an object, or the values of a choice.
+_NAMES_NOTHING_KNOWN = ("Object contains unknown field", "Invalid enum value", "Expected `object`")
 _OVER = re.compile(r"of length <= (\d+)")
 _IN_BATCH = re.compile(r"entries\[(\d+)\]")
 
@@ -80,13 +82,13 @@ def refuse(error: Exception, body: Any) -> NoReturn:
     detail = field + (what if what.startswith("JSON") else what[:1].lower() + what[1:])
     at = _IN_BATCH.match(path)
     errors = (EntryError(int(at[1]), "malformed", detail[:300]),) if at else ()
-    known = _fields_at(body, path) if what.startswith("Object contains unknown field") else ()
+    known = _known_at(body, path) if what.startswith(_NAMES_NOTHING_KNOWN) else ()
     hint = f"known here: {', '.join(known)}" if known else ""
     raise Malformed(detail, hint=hint, errors=errors) from None
 
 
-def _fields_at(body: Any, path: str) -> tuple[str, ...]:
-    """The fields that a type has at a path, such as `entries[0].score`."""
+def _known_at(body: Any, path: str) -> tuple[str, ...]:
+    """The fields or values that a type has at a path, such as `entries[0].score`."""
     type_: inspect.Type = inspect.type_info(body)
     for part in filter(None, re.split(r"\.|(?=\[)", path)):
         struct = _struct_of(type_)
@@ -94,14 +96,21 @@ def _fields_at(body: Any, path: str) -> tuple[str, ...]:
             type_ = getattr(type_, "item_type", getattr(type_, "value_type", type_))
         elif struct is not None:
             type_ = next((each.type for each in struct.fields if each.encode_name == part), type_)
-    struct = _struct_of(type_)
-    return () if struct is None else tuple(each.encode_name for each in struct.fields)
+    struct, options = _struct_of(type_), _options_of(type_)
+    if struct is not None:
+        return tuple(each.encode_name for each in struct.fields)
+    literal = next((each for each in options if isinstance(each, inspect.LiteralType)), None)
+    return () if literal is None else tuple(map(str, literal.values))
 
 
 def _struct_of(type_: inspect.Type) -> inspect.StructType | None:
     """The type itself, or the first of a union, that is an object with fields."""
-    options = type_.types if isinstance(type_, inspect.UnionType) else (type_,)
-    return next((each for each in options if isinstance(each, inspect.StructType)), None)
+    return next((each for each in _options_of(type_) if isinstance(each, inspect.StructType)), None)
+
+
+def _options_of(type_: inspect.Type) -> tuple[inspect.Type, ...]:
+    """The types of a union, or the type itself."""
+    return type_.types if isinstance(type_, inspect.UnionType) else (type_,)
 
 
 def path_of(error: Exception) -> str:

@@ -19,7 +19,7 @@ from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
 from agent.crdt.total import Total, saturated, total_of
-from agent.entry import Entry, check_in_path, given_time, load_time_ms, time_ms
+from agent.entry import SECONDS, Entry, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
     EntryError,
     Malformed,
@@ -30,7 +30,7 @@ from agent.errors import (
     copy_of,
     drop_frames,
 )
-from agent.limits import BATCH_ERRORS_SHOWN_MAX, TIME_MS_MIN
+from agent.limits import BATCH_ERRORS_SHOWN_MAX
 
 NOT_NEGATIVE = (0, 2**28 - 1)
 """The default range of scores that are never below zero."""
@@ -231,7 +231,7 @@ class Counting:
             Malformed, OutOfRange: see agent/entry.py.
         """
         at, now_ms = given_time(entry), self.writer.now_ms
-        if type(at) is int and TIME_MS_MIN <= at <= now_ms:
+        if type(at) is int and SECONDS.stop <= at <= now_ms:
             return at
         return now_ms if at is None else time_ms(at, now_ms)
 

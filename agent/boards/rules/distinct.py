@@ -61,12 +61,33 @@ class Distinct(ScoringRule):
     def part(self, row: Row) -> Sequence[Part]:
         """One actor: 1 if it is present."""
         on = flag.is_on(row.value)
-        return [Part("actor" if on else "actor, gone", row.inc, int(on), None, name_of(row.slot))]
+        name = "~erased" if is_erased(row.slot[1:]) else name_of(row.slot)
+        return [Part("actor" if on else "actor, gone", row.inc, int(on), None, name)]
 
 
 def actor_slot(actor: bytes) -> bytes:
     """The slot of an actor's flag."""
     return bytes([Kind.FLAG]) + actor
+
+
+def actor_bytes(name: str) -> bytes:
+    """The name of an actor, in bytes.
+
+    Raises:
+        Malformed: it is too long, or stands for an erased one.
+    """
+    actor = name_bytes(name, "actor")
+    if is_erased(actor):
+        raise Malformed("names that begin with '~erased:' stand for erased ones", field="actor")
+    return actor
+
+
+def is_erased(actor: bytes) -> bool:
+    """Whether this stands in the place of an erased actor's name.
+
+    It is never shown: who knows a name could recognise its hash.
+    """
+    return actor.startswith(ERASED_ACTOR)
 
 
 def member_and_actor(counting: Counting, entry: Entry, rule: str) -> tuple[bytes, bytes]:
@@ -75,9 +96,7 @@ def member_and_actor(counting: Counting, entry: Entry, rule: str) -> tuple[bytes
     refuse_fields(entry, rule, "add", "score", "data")
     if entry.actor is None:
         raise Malformed(f"missing; a board with rule {rule!r} needs it", field="actor")
-    actor = name_bytes(entry.actor, "actor")
-    if actor.startswith(ERASED_ACTOR):
-        raise Malformed("names that begin with '~erased:' stand for erased ones", field="actor")
+    actor = actor_bytes(entry.actor)
     counting.check_member(member)
     counting.check_member(actor, "actor")
     if entry.key is not None:

@@ -388,6 +388,7 @@ class SumCounting:
                 records.append((writer.inc, record))
         content = idempotency_record.content_of(amount, at_ms)
         if records:
+            counting.check_member(member)
             first = idempotency_record.first(records)
             if first.content != content:
                 raise Conflict(
@@ -396,7 +397,6 @@ class SumCounting:
                     field="key",
                     hint="a key names one entry: the same `add` and the same `at` in every retry",
                 )
-            counting.check_member(member)
             routes = counting.routing.at(at_ms)
             self._count_in_missing(
                 records, groups[0], amount, at_ms, content, entry.member, routes.open

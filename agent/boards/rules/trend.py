@@ -259,6 +259,9 @@ class TrendCounting:
         for block in mine.blocks:
             if block.landmark > landmark:
                 landmark = block.landmark
+        ahead = landmark - decay.landmark(now_ms)
+        if ahead > 0 and decay.half_life_ms is not None:
+            at_ms += ahead * decay.half_life_ms  # a clock was ahead: entries count as at that time
         counts = [
             block.counters[index] >> landmark - block.landmark
             for block, index in zip(mine.blocks, mine.indexes, strict=True)

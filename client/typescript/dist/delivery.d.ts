@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -41,6 +41,8 @@ export class MemoryOutbox {
 export function made(given) {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     const key = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    if (given.key !== undefined && given.at === undefined)
+        throw new TypeError("at: missing; with a `key` of its own an entry has its event's time");
     return { ...given, at: given.at ?? Date.now(), key: given.key ?? key };
 }
 /** Sums that are sent once a second, as one entry for each name. A killed process loses them. */

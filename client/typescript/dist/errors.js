@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

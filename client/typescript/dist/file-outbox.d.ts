@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /**

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 /// <reference types="node" />
 /** An outbox in a file, for Node. What it has taken outlives the process; the next one sends it. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";

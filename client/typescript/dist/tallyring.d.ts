@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 /**
  * Client of Tallyring for Node and browsers: the names, keys and tries of the Python client.
  * Answers are those of docs/api.md, as the agents' own OpenAPI document types them (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6e069741a4f1b989
+// Made by `make typescript` from 71f294f5b10dc4ff
 import { Delivery, MemoryOutbox, made } from "./delivery.js";
 import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
 export { OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
@@ -40,6 +40,7 @@ class Call {
     #error = new Unreachable("every region has failed just now");
     #refusedUntil = new Map();
     #worse = []; // could not read what another one may
+    #isDefinite = true; // no try of it may have been carried out
     regions;
     /** Of the last try. */
     region;
@@ -91,6 +92,9 @@ class Call {
     failed(region, error, timedOut = false) {
         const now = nowMs();
         this.#error = error;
+        this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
+        if (error instanceof Refused)
+            error.problem.definite = this.#isDefinite;
         if (!(error instanceof Refused)) {
             if (!this.repeatable)
                 throw error;
@@ -529,7 +533,11 @@ async function errorOf(response) {
     }
     catch { } // a page
     const detail = `no agent answered, but a ${status}: ${text.slice(0, 200)}`;
-    return status >= 500 ? new Unreachable(detail) : new Refused({ detail }, status, 1_000);
+    if (status >= 500)
+        return new Unreachable(detail);
+    // A proxy takes less than an agent does: smaller requests get through.
+    const problem = status === 413 ? { detail, code: "too_large" } : { detail };
+    return new Refused(problem, status, 1_000);
 }
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */
 async function* events(body) {

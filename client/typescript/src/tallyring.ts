@@ -76,6 +76,7 @@ class Call {
   #error: TallyringError = new Unreachable("every region has failed just now");
   #refusedUntil = new Map<Region, number>();
   #worse: Region[] = []; // could not read what another one may
+  #isDefinite = true; // no try of it may have been carried out
   readonly regions: Region[];
   /** Of the last try. */
   region: Region;
@@ -133,6 +134,8 @@ class Call {
   failed(region: Region, error: TallyringError, timedOut = false): void {
     const now = nowMs();
     this.#error = error;
+    this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
+    if (error instanceof Refused) error.problem.definite = this.#isDefinite;
     if (!(error instanceof Refused)) {
       if (!this.repeatable) throw error;
       if (this.#began < region.failedAt) return; // those that failed together are one
@@ -608,7 +611,10 @@ async function errorOf(response: Response): Promise<TallyringError> {
     if (problem.code) return new Refused(problem, status, 1_000 * afterS);
   } catch {} // a page
   const detail = `no agent answered, but a ${status}: ${text.slice(0, 200)}`;
-  return status >= 500 ? new Unreachable(detail) : new Refused({ detail }, status, 1_000);
+  if (status >= 500) return new Unreachable(detail);
+  // A proxy takes less than an agent does: smaller requests get through.
+  const problem = status === 413 ? { detail, code: "too_large" as const } : { detail };
+  return new Refused(problem, status, 1_000);
 }
 
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */

@@ -412,3 +412,8 @@ test("what waits in memory alone is handed back at the end", async () => {
   await away.close();
   assert.deepEqual(back.sort(), [["ann", true], ["hits", true]]);
 });
+
+
+test("a key of its own needs the time of the event", async () => {
+  await assert.rejects(game.add("once", "ann", 1, { key: "match-7" }), /at: missing/);
+});
