@@ -23,7 +23,7 @@ from agent.limits import AGENT_NAME_BYTES_MAX
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 EMBEDDED = "embedded"
-EVERY_ADDRESS = ("0.0.0.0", "::", "0", "::0")  # noqa: S104 -- refused as addresses of an agent
+EVERY_ADDRESS = ("0.0.0.0", "::", "0", "::0")  # noqa: S104 -- compared, never bound
 ORIGIN = re.compile(
     r"(?P<scheme>https?)://([a-z0-9-]+(\.[a-z0-9-]+)*|\[[0-9a-f:]+\])(:(?P<port>[1-9]\d{0,4}))?"
 )
@@ -173,6 +173,11 @@ class Config:
         return (self.ring.advertise or f"http://{self.agent.listen}").rstrip("/")
 
     @property
+    def advertises_wildcard(self) -> bool:
+        """Whether `advertise` is a wildcard address, which peers on other hosts cannot reach."""
+        return urlsplit(self.advertise).hostname in EVERY_ADDRESS
+
+    @property
     def served(self) -> Sequence[int]:
         """The shards that this machine runs; of the configuration of one process, that shard."""
         return sorted({*chain(*_ranges(self.agent.run))}) or range(self.ring.shards)
@@ -264,7 +269,7 @@ def _check(config: Config) -> None:
         *((f"ring.seeds[{i}]", seed) for i, seed in enumerate(config.ring.seeds)),
         *((f"ring.machines[{i}]", url) for i, url in enumerate(config.ring.machines)),
     ):
-        check_url(field_name, url)
+        check_url(field_name, url, wildcard=field_name == "ring.advertise")
     redis = config.redis.url
     if redis != EMBEDDED and redis.partition(":")[0] not in REDIS_SCHEMES:
         # Its value is not shown: a URL of Redis holds a password.
@@ -335,8 +340,8 @@ def _check_origins(config: Config) -> None:
         )
 
 
-def check_url(field_name: str, url: str) -> None:
-    """Check an address that this agent and its peers will call."""
+def check_url(field_name: str, url: str, *, wildcard: bool = False) -> None:
+    """Validate an agent's URL; `wildcard` permits a host such as 0.0.0.0."""
     host, good = "", False
     try:
         parts = urlsplit(url)
@@ -346,7 +351,7 @@ def check_url(field_name: str, url: str) -> None:
         pass
     if not good or any(map(str.isspace, url)):
         raise ConfigError(field_name, f"{url!r} is not an http:// or https:// URL")
-    if host in EVERY_ADDRESS:
+    if host in EVERY_ADDRESS and not wildcard:
         raise ConfigError(
             field_name,
             f"{url} is no address that another agent can call",

@@ -40,15 +40,13 @@ def test_an_address_that_nobody_can_call_is_refused_at_start(url: str, setting: 
         _parsed(ring={setting: [url] if setting == "seeds" else url})
 
 
-@pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])  # noqa: S104 -- refused
-def test_an_agent_that_listens_everywhere_says_where_it_is_reached(host: str) -> None:
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])  # noqa: S104 -- never bound
+def test_a_wildcard_listen_address_needs_no_advertise(host: str) -> None:
     listen = {"region": "eu", "listen": f"{host}:7401"}
-    with pytest.raises(ConfigError, match=r"ring.advertise.*can call") as refused:
-        _parsed(agent=listen)
-    assert "ring.advertise is the URL" in refused.value.hint
-    with pytest.raises(ConfigError, match=r"ring.advertise"):
-        _parsed(agent=listen, ring={"advertise": f"http://{host}:7401"})
-    assert _parsed(agent=listen, ring={"advertise": "http://10.0.0.7:7401"}).listen[1] == 7401
+    assert _parsed(agent=listen).advertises_wildcard
+    assert not _parsed(agent=listen, ring={"advertise": "http://10.0.0.7:7401"}).advertises_wildcard
+    with pytest.raises(ConfigError, match=r"ring.seeds"):
+        _parsed(ring={"seeds": [f"http://{host}:7401"]})
 
 
 @pytest.mark.parametrize(
