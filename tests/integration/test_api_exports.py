@@ -104,7 +104,11 @@ async def test_a_changed_export_is_noticed(api: Api, tmp_path: Path, what: str) 
 
 
 async def test_the_pages_own_check_says_true_and_false(api: Api, tmp_path: Path) -> None:
-    snippet = next(each.body for each in fences(page("docs/finals.md")) if each.info == "python")
+    snippet = next(
+        each.body
+        for each in fences(page("docs/guides/final-standings.md"))
+        if each.info == "python"
+    )
     await certified(api, ann=5, bob=4, cy=3)
     assert (await api.call("DELETE", "/v1/members/bob")).status == 200
     content = (await raw_export(api))[1]

@@ -255,12 +255,12 @@ async def test_what_only_a_removed_agent_had_counts_by_import_or_not_at_all(
 
 
 async def runbook(ring: LocalRing, heading: str) -> str:
-    """Run the commands below a heading of docs/operations.md; returns what they printed.
+    """Run the commands below a heading of docs/operations/runbook.md; returns what they printed.
 
     The page's eu is agent a here, its us is b and its ap is c.
     """
     names = {"eu": "a", "us": "b", "ap": "c"}
-    (fence,) = fences(sections(page("docs/operations.md"), 2)[heading])
+    (fence,) = fences(sections(page("docs/operations/runbook.md"), 2)[heading])
     assert fence.info == "sh"
     script = fence.body.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
     for theirs, ours in names.items():

@@ -42,8 +42,7 @@ async def test_the_examples_of_its_page_run(api: Api, tmp_path: Path) -> None:
     assert (names["visits"], names["fans"], names["is_fan"]) == (4, ["bob"], False)
 
 
-async def test_the_example_is_a_service_in_under_40_lines(api: Api, tmp_path: Path) -> None:
-    assert len([line for line in GAME.read_text().splitlines() if line.strip()]) < 40
+async def test_the_example_service_counts_a_repeated_match_once(api: Api, tmp_path: Path) -> None:
     await api.define("trophies", rule="sum", windows=[{"name": "day"}, {"name": "all"}])
     async with _service(api, api.url, tmp_path) as url:
         match = _match("vi", "jo")

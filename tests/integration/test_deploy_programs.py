@@ -39,7 +39,7 @@ def run(line: list[str], **environment: str) -> str:
 
 def prepare(folder: Path) -> None:
     """Make what the checks need: the page's kustomization, and paths that are there."""
-    region = next(f.body for f in fences(page("docs/deploy.md")) if f.info == "yaml")
+    region = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
     shutil.copytree(DEPLOY / "kubernetes", folder / "tallyring/deploy/kubernetes")
     (folder / "kustomization.yaml").write_text(region)
     unit = (DEPLOY / "tallyring.service").read_text()

@@ -74,7 +74,9 @@ async def _until(
 
 def api_examples() -> list[tuple[str, str, str | None, int, Any]]:
     """(method, path, body, status, answer) of every example on the API's page."""
-    blocks = [f for f in fences(page("docs/api.md")) if f.info == "http" or f.info[:4] == "json"]
+    blocks = [
+        f for f in fences(page("docs/reference/api.md")) if f.info == "http" or f.info[:4] == "json"
+    ]
     examples = []
     for asked, answered in zip(blocks[::2], blocks[1::2], strict=True):
         first, _, body = asked.body.partition("\n")
@@ -134,7 +136,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
             assert msgpack.unpackb(await response.read())["value"] == 3
         async with session.get(f"{url}/metrics") as response:
             text = await response.text()
-    metrics = page("docs/metrics.md")
+    metrics = page("docs/operations/monitoring.md")
     helps = dict(re.findall(r"^# HELP (tallyring_\S+) (.+)$", text, re.MULTILINE))
     assert helps.keys() == set(re.findall(r"^# TYPE (tallyring_\S+)", text, re.MULTILINE))
     assert len(set(helps.values())) == len(helps), "each says what it alone counts"
@@ -146,7 +148,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
         if name in ("phase", "alarm", "outcome"):
             assert f"`{value}`" in metrics or f'alarm="{value}"' in metrics, value
 
-    operations = sections(page("docs/operations.md"), 2)["Inspect the file"]
+    operations = sections(page("docs/operations/runbook.md"), 2)["Inspect the file"]
     file = ring["eu"].data_dir / "tallyring.db"
     for command in fences(operations)[0].body.splitlines():
         program, *arguments = command.split()
@@ -163,7 +165,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
 async def test_the_redis_snippet_reads_what_the_api_shows(ring: LocalRing) -> None:
     agent = ring["eu"]
     port = agent.redis_url.rpartition(":")[2].partition("/")[0]
-    snippet = next(f.body for f in fences(page("docs/redis.md")) if f.info == "python")
+    snippet = next(f.body for f in fences(page("docs/reference/redis.md")) if f.info == "python")
     async with aiohttp.ClientSession() as session:
         for board, definition, scores in DECODED:
             url = f"{agent.url}/v1/boards/{board}"
@@ -202,7 +204,7 @@ def _line(entry: dict[str, Any], tick_ms: int | None) -> str:
 @pytest.mark.timeout(300)  # a dozen of commands, each a process of its own
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the page's lines need curl")
 def test_two_regions_by_hand(tmp_path: Path) -> None:
-    text = page("docs/by-hand.md")
+    text = page("docs/quickstart.md")
     for name in ("7401", "7402", "7411", "7412"):
         text = text.replace(name, str(free_port()))
     blocks = fences(_here(text, tmp_path))

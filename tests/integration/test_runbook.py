@@ -1,4 +1,4 @@
-"""Every command of docs/operations.md about the ring runs, in order."""
+"""Every command of docs/operations/runbook.md about the ring runs, in order."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ EXIT_S = 15.0
 
 def commands(section: str) -> Iterator[str]:
     """The lines of a section's shell blocks."""
-    for fence in fences(sections(page("docs/operations.md"), 2)[section]):
+    for fence in fences(sections(page("docs/operations/runbook.md"), 2)[section]):
         if fence.info == "sh":
             yield from fence.body.strip().splitlines()
 

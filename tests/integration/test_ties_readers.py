@@ -260,4 +260,4 @@ async def test_times_outside_a_window_count_as_its_end(served: Served) -> None:
 async def test_the_readers_are_on_the_page() -> None:
     for file in sorted(READERS.iterdir()):
         if file.is_file():
-            assert f"(readers/{file.name})" in page("docs/redis.md"), file.name
+            assert f"(../readers/{file.name})" in page("docs/reference/redis.md"), file.name

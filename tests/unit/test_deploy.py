@@ -119,7 +119,7 @@ def test_a_wrong_name_is_noticed(name: str, right: str, mistake: str) -> None:
 def test_every_alert_is_documented_and_tested() -> None:
     (group,) = documents("alerts.yml")[0]["groups"]
     alerts = [rule["alert"] for rule in group["rules"]]
-    table = sections(page("docs/metrics.md"), 2)["Alerts"]
+    table = sections(page("docs/operations/monitoring.md"), 2)["Alerts"]
     assert [name for row in rows(table) for name in ticked(row[0])] == alerts
     fired, silent = (
         [case["alertname"] for case in test["alert_rule_test"]]
@@ -155,7 +155,7 @@ def test_files_and_commands_are_there() -> None:
 
 
 def test_the_page_shows_configurations_that_an_agent_takes() -> None:
-    first, redis = (f.body for f in fences(page("docs/deploy.md")) if f.info == "toml")
+    first, redis = (f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "toml")
     documented = tomllib.loads(first)
     config = parse(documented, Path("/etc/tallyring"), {})
     unit = page("deploy/tallyring.service")

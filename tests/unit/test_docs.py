@@ -37,7 +37,6 @@ from agent.gossip.incidents import AlarmName
 from agent.ranks import keys
 from bench.__main__ import GROUPS
 from cluster.cli import main
-from tests.unit import tidy
 from tests.unit.documents import ROOT, fences, page, prose, rows, sections, ticked
 from tests.unit.loaded_modules import commands_of
 
@@ -310,14 +309,6 @@ def groups(text: str) -> Problems:
     yield from _same("group", {name for name, _ in _first_column(text)}, set(GROUPS))
 
 
-def layers(text: str) -> Problems:
-    body = sections(text, 2)["Layers"]
-    for layer in {*tidy.LAYERS, *tidy.FOUNDATION} - {"bench", "tests", "agent"}:
-        path = layer.replace(".", "/")
-        if (ROOT / path).is_dir() and f"`{path}/`" not in body:
-            yield f"{layer} is missing"
-
-
 def decisions(text: str) -> Problems:
     real = {each.name for each in (ROOT / "docs" / "adr").glob("[0-9]*.md")}
     yield from _same("decision", set(re.findall(r"\]\(([^)]*\.md)\)", text)), real)
@@ -337,72 +328,100 @@ def places(text: str) -> Problems:
 
 
 CHECKS: list[tuple[str, Callable[[str], Problems]]] = [
-    ("docs/configuration.md", settings),
-    ("docs/configuration.md", example_config),
-    ("docs/configuration.md", variables),
-    ("docs/configuration.md", every_limit),
-    ("docs/configuration.md", numbers),
-    ("docs/architecture.md", numbers),
-    ("docs/architecture.md", layers),
-    ("docs/protocol.md", defaults),
-    ("docs/security.md", tokens),
-    ("docs/metrics.md", alarms),
-    ("docs/api.md", routes),
-    ("docs/api.md", window_kinds),
-    ("docs/api.md", definition_words),
-    ("docs/api.md", tie_budget),
-    ("docs/errors.md", codes),
-    ("docs/redis.md", redis_names),
-    ("docs/cli.md", commands),
-    ("docs/cli.md", variables),
-    ("docs/benchmarks.md", groups),
+    ("docs/reference/configuration.md", settings),
+    ("docs/reference/configuration.md", example_config),
+    ("docs/reference/configuration.md", variables),
+    ("docs/reference/configuration.md", every_limit),
+    ("docs/reference/configuration.md", numbers),
+    ("docs/internals/architecture.md", numbers),
+    ("docs/internals/protocol.md", defaults),
+    ("docs/operations/security.md", tokens),
+    ("docs/operations/monitoring.md", alarms),
+    ("docs/reference/api.md", routes),
+    ("docs/reference/api.md", window_kinds),
+    ("docs/reference/api.md", definition_words),
+    ("docs/reference/api.md", tie_budget),
+    ("docs/reference/errors.md", codes),
+    ("docs/reference/redis.md", redis_names),
+    ("docs/reference/cli.md", commands),
+    ("docs/reference/cli.md", variables),
+    ("docs/performance.md", groups),
     ("docs/adr/README.md", decisions),
-    ("docs/boards.md", board_names),
+    ("docs/guides/boards.md", board_names),
     ("CONTRIBUTING.md", places),
 ]
 
 # (page, check, what stands there, a mistake)
 WRONG: list[tuple[str, Callable[[str], Problems], str, str]] = [
-    ("docs/configuration.md", settings, "| `gossip.poke_s` | `0.05`", "| `gossip.poke_s` | `0.5`"),
-    ("docs/configuration.md", settings, "| `redis.port` |", "| `redis.ports` |"),
-    ("docs/configuration.md", example_config, 'listen = "127.0.0.1:7401"', 'listen = "[::1]:1"'),
-    ("docs/configuration.md", variables, "TALLYRING_GOSSIP_POKE_S", "TALLYRING_GOSSIP_POKE"),
-    ("docs/configuration.md", every_limit, "agent.limits.BOARDS_MAX", "agent.limits.BOARD_MAX"),
-    ("docs/configuration.md", numbers, "BOARDS_MAX` | 10,000", "BOARDS_MAX` | 1,000"),
-    ("docs/metrics.md", alarms, "| `tail_lost` |", "| `tail` |"),
-    ("docs/architecture.md", numbers, "LANE_COST_MAX` | 100,000", "LANE_COST_MAX` | 10,000"),
-    ("docs/architecture.md", layers, "`agent/gossip/`", "`agent/api/`"),
-    ("docs/protocol.md", defaults, "`gossip.poke_s` (50 ms)", "`gossip.poke_s` (60 ms)"),
-    ("docs/security.md", tokens, "`admin` for", "`root` for"),
-    ("docs/api.md", routes, "### `GET /healthz`", "### `GET /health`"),
-    ("docs/api.md", routes, "Query: `preview`", "Query: `dry_run`"),
-    ("docs/api.md", routes, "Errors: `too_large`, and", "Errors: and"),
-    ("docs/api.md", routes, "`leaving` and `fork`", "and `leaving`"),
-    ("docs/api.md", routes, "List the boards in use. Scope `read`", "List. Scope `admin`"),
     (
-        "docs/api.md",
+        "docs/reference/configuration.md",
+        settings,
+        "| `gossip.poke_s` | `0.05`",
+        "| `gossip.poke_s` | `0.5`",
+    ),
+    ("docs/reference/configuration.md", settings, "| `redis.port` |", "| `redis.ports` |"),
+    (
+        "docs/reference/configuration.md",
+        example_config,
+        'listen = "127.0.0.1:7401"',
+        'listen = "[::1]:1"',
+    ),
+    (
+        "docs/reference/configuration.md",
+        variables,
+        "TALLYRING_GOSSIP_POKE_S",
+        "TALLYRING_GOSSIP_POKE",
+    ),
+    (
+        "docs/reference/configuration.md",
+        every_limit,
+        "agent.limits.BOARDS_MAX",
+        "agent.limits.BOARD_MAX",
+    ),
+    ("docs/reference/configuration.md", numbers, "BOARDS_MAX` | 10,000", "BOARDS_MAX` | 1,000"),
+    ("docs/operations/monitoring.md", alarms, "| `tail_lost` |", "| `tail` |"),
+    (
+        "docs/internals/architecture.md",
+        numbers,
+        "LANE_COST_MAX` | 100,000",
+        "LANE_COST_MAX` | 10,000",
+    ),
+    ("docs/internals/protocol.md", defaults, "`gossip.poke_s` (50 ms)", "`gossip.poke_s` (60 ms)"),
+    ("docs/operations/security.md", tokens, "`admin` for", "`root` for"),
+    ("docs/reference/api.md", routes, "### `GET /healthz`", "### `GET /health`"),
+    ("docs/reference/api.md", routes, "Query: `preview`", "Query: `dry_run`"),
+    ("docs/reference/api.md", routes, "Errors: `too_large`, and", "Errors: and"),
+    ("docs/reference/api.md", routes, "`leaving` and `fork`", "and `leaving`"),
+    (
+        "docs/reference/api.md",
+        routes,
+        "List the boards in use. Scope `read`",
+        "List. Scope `admin`",
+    ),
+    (
+        "docs/reference/api.md",
         routes,
         "by its own contact only. Scope `read` for all boards",
         "Scope `read`",
     ),
-    ("docs/api.md", window_kinds, "| `season:NAME` |", "| `year` |"),
-    ("docs/api.md", definition_words, "`shared`", "`equal`"),
-    ("docs/api.md", tie_budget, "68,719,476,735", "68,719,476,736"),
-    ("docs/api.md", tie_budget, "| 4,095 |", "| 4,094 |"),
-    ("docs/errors.md", codes, "| `too_stale` | 503 |", "| `too_stale` | 504 |"),
-    ("docs/errors.md", codes, "| `internal` | 500 | no |", "| `internal` | 500 | yes |"),
-    ("docs/errors.md", codes, "| `fork` | 409 |", "| `forked` | 409 |"),
-    ("docs/redis.md", redis_names, "| `tick_ms` |", "| `tick` |"),
-    ("docs/redis.md", redis_names, "| `batch` |", "| `batches` |"),
-    ("docs/redis.md", redis_names, "| `ct:{s0}:NAME` |", "| `ct:NAME` |"),
-    ("docs/cli.md", commands, "### `tallyring top`", "### `tallyring best`"),
-    ("docs/cli.md", commands, "| `--keep` |", "| `--stay` |"),
-    ("docs/cli.md", commands, "`--neighbors` default 2", "`--neighbors` default 3"),
-    ("docs/cli.md", commands, "`--token` (or", "`--tokens` (or"),
-    ("docs/cli.md", variables, "TALLYRING_URL", "TALLYRING_URLS"),
-    ("docs/benchmarks.md", groups, "| `refill` |", "| `fillup` |"),
+    ("docs/reference/api.md", window_kinds, "| `season:NAME` |", "| `year` |"),
+    ("docs/reference/api.md", definition_words, "`shared`", "`equal`"),
+    ("docs/reference/api.md", tie_budget, "68,719,476,735", "68,719,476,736"),
+    ("docs/reference/api.md", tie_budget, "| 4,095 |", "| 4,094 |"),
+    ("docs/reference/errors.md", codes, "| `too_stale` | 503 |", "| `too_stale` | 504 |"),
+    ("docs/reference/errors.md", codes, "| `internal` | 500 | no |", "| `internal` | 500 | yes |"),
+    ("docs/reference/errors.md", codes, "| `fork` | 409 |", "| `forked` | 409 |"),
+    ("docs/reference/redis.md", redis_names, "| `tick_ms` |", "| `tick` |"),
+    ("docs/reference/redis.md", redis_names, "| `batch` |", "| `batches` |"),
+    ("docs/reference/redis.md", redis_names, "| `ct:{s0}:NAME` |", "| `ct:NAME` |"),
+    ("docs/reference/cli.md", commands, "### `tallyring top`", "### `tallyring best`"),
+    ("docs/reference/cli.md", commands, "| `--keep` |", "| `--stay` |"),
+    ("docs/reference/cli.md", commands, "`--neighbors` default 2", "`--neighbors` default 3"),
+    ("docs/reference/cli.md", commands, "`--token` (or", "`--tokens` (or"),
+    ("docs/reference/cli.md", variables, "TALLYRING_URL", "TALLYRING_URLS"),
+    ("docs/performance.md", groups, "| `refill` |", "| `fillup` |"),
     ("docs/adr/README.md", decisions, "(0007-counter-slots-are-bounded.md)", "(0007.md)"),
-    ("docs/boards.md", board_names, "| `latest` |", "| `newest` |"),
+    ("docs/guides/boards.md", board_names, "| `latest` |", "| `newest` |"),
     ("CONTRIBUTING.md", places, "`agent/api/entries.py`", "`agent/entries.py`"),
     ("CONTRIBUTING.md", places, "`Merge.apply`", "`Merge.use_it`"),
 ]

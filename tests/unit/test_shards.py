@@ -50,7 +50,7 @@ def test_tags_are_spread_evenly_over_every_cluster() -> None:
 
 
 def test_the_page_has_the_tags() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/redis.md").read_text()
     section = page.partition("## Shards")[2].partition("\n## ")[0]
     listed = [line.split() for line in section.splitlines() if line.startswith("    ")]
     assert tuple(tag for line in listed for tag in line) == TAGS

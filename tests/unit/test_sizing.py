@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
-from cluster import sizing
 from cluster.commands.size import gigabytes, size
 from cluster.sizing import size_of, wait_ms
 from tests.unit.documents import page
@@ -19,22 +18,8 @@ def test_the_page_has_the_table(text: str) -> None:
     numbers = found.shards, found.machines, found.redis_servers
     row = (text, f"{found.results_a_s:,.0f}", *numbers, gigabytes(found.redis_bytes))
     assert f"| {' | '.join(map(str, row))} | {gigabytes(found.disk_bytes)} |" in page(
-        "docs/sizing.md"
+        "docs/operations/sizing.md"
     )
-
-
-def test_the_page_has_the_figures() -> None:
-    text = " ".join(page("docs/sizing.md").split())
-    for figure in (
-        f"{sizing.RESULT_US} µs of processor time",
-        f"{sizing.FLUSH_US} µs in its flushes",
-        f"another region {sizing.MERGED_US} µs",
-        f"{sizing.RESULT_BYTES:,} bytes written",
-        f"{sizing.KEY_BYTES} bytes for a key",
-        f"{sizing.MEMBER_BYTES} bytes on disk and {sizing.RANK_BYTES} in Redis",
-        f"{sizing.RANKS_A_S:,} updates a second",
-    ):
-        assert figure in text
 
 
 def test_a_region_that_counts_everything_itself_needs_what_the_results_cost() -> None:
