@@ -8,9 +8,10 @@
 #   make test-shards                  what holds for one shard holds for four
 #   make soak [MINUTES=10 ARGS="--seed 1000"]   the simulator, seed after seed, until time is up
 #   make bench [ARGS=...]             ratios beside Valkey or Redis on this machine
-#   make lint                         ruff and mypy only
+#   make lint                         run ruff, import-linter and mypy
+#   make docs                         regenerate the CLI, configuration and error references
 #   make typescript                   build the TypeScript client, after a change of it or of the API (needs npm)
-#   make pictures                     the pictures of docs/console.md, in 6 minutes (needs chromium)
+#   make pictures                     the pictures of docs/guides/console.md, in 6 minutes (needs chromium)
 #   make clean                        remove caches and build products (distclean: .venv too)
 
 PYTHON ?= python3
@@ -33,8 +34,6 @@ PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loads
 TESTS ?= $(addprefix tests/integration/test_,$(addsuffix .py,api_actors api_bans api_counting api_live api_reads \
 	api_results api_windows commands member_commands projection_windows))
 
-SOURCES = $(wildcard agent client cluster bench tests)
-
 # Older releases of pip ignore this; newer ones pin the build back end with it.
 export PIP_BUILD_CONSTRAINT := constraints.txt
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -42,7 +41,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try demo test test-date test-shards bench soak lint format typescript pictures clean distclean
+.PHONY: help try demo test test-date test-shards bench soak lint format docs typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -79,14 +78,17 @@ soak: $(RUN)
 	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
 
 lint: $(STAMP)
-	$(BIN)/ruff check $(SOURCES)
-	$(BIN)/ruff format --check $(SOURCES)
-	$(BIN)/mypy $(SOURCES)
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache --no-logo
+	$(BIN)/mypy
 
 format: $(STAMP)
-	$(BIN)/ruff check --fix --exit-zero --quiet $(SOURCES)
-	$(BIN)/ruff format $(SOURCES)
-	$(BIN)/python -m tests.unit.file_tables
+	$(BIN)/ruff check --fix --exit-zero --quiet .
+	$(BIN)/ruff format .
+
+docs: $(STAMP)
+	$(BIN)/python -m tests.unit.references
 
 typescript: $(STAMP)
 	$(BIN)/python -m tests.unit.client_types
