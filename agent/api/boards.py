@@ -31,7 +31,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARD_NAME
 from agent.entry import name_bytes, rfc3339
-from agent.errors import Conflict, Malformed, NotFound
+from agent.errors import Malformed, NotFound
 from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
 from agent.replica.state import WorkingSet
 from agent.replica.write_batch import WriteBatch
@@ -46,7 +46,6 @@ OVERRULED_MEMBERS_MAX = 10_001  # a count beyond this says "many", and stays che
 EXPECTED = ("If-Match", "the ETag of the board that is to be changed; another one is a 409")
 LOST_GENERATION = Query("generation", "integer", "default: the newest that holds any of it")
 PREVIEW = Query("preview", "boolean", "say what would change, and change nothing", False)
-REMOVES = Query("remove_windows", "boolean", "remove windows that are left out", False)
 
 
 class FullWindow(msgspec.Struct):
@@ -195,7 +194,7 @@ SHARD_KEYS_SHUT = ShardCall("keys_shut", str, bool)
     "/v1/boards/{board}",
     "admin",
     (Definition,),
-    query=(PREVIEW, REMOVES),
+    query=(PREVIEW,),
     headers=(EXPECTED,),
     codes=("board_conflict", "out_of_range", "tie_budget", *CLOSED_CODES),
     shard="policy",
@@ -209,27 +208,7 @@ async def define_board(call: Call) -> BoardAnswer:
             hint="1 to 64 of a-z, 0-9, '.', '_', '-', beginning with a letter or a digit",
         )
     definition = _checked(await call.decode(Definition))
-    if not (call.query["preview"] or call.query["remove_windows"]):
-        _check_windows_stay(call.services.queue.state.catalog.find(name), definition)
     return await _change(call, Define(name, definition, _expected(call)))
-
-
-def _check_windows_stay(board: Board | None, definition: Definition) -> None:
-    """Refuse a definition that leaves out windows.
-
-    A service that defines its boards at its start would else delete the ranks of a window that was
-    added since it was built.
-    """
-    if board is None or board.definition is None:
-        return
-    names = {window.name for window in definition.windows}
-    gone = [window.name for window in board.definition.windows if window.name not in names]
-    if gone:
-        raise Conflict(
-            "board_conflict",
-            f"windows: {', '.join(gone)} would be removed, with all ranks there",
-            hint="name them as well, or remove them with remove_windows=true (--remove-windows)",
-        )
 
 
 @Route(

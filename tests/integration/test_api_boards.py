@@ -83,15 +83,11 @@ async def test_list_is_paged(api: Api) -> None:
     assert [board["board"] for board in part["boards"]] == ["list-b"]
 
 
-async def test_windows_are_removed_only_if_that_is_said(api: Api) -> None:
-    """A service of an older build defines the board again as it knows it."""
+async def test_a_definition_removes_the_windows_it_omits(api: Api) -> None:
     await api.define("windows", rule="sum", windows=[{"name": "all"}, {"name": "day"}])
     old: dict[str, Any] = {"rule": "sum", "windows": [{"name": "day"}, {"name": "week"}]}
-    refused = await api.call("PUT", "/v1/boards/windows", old)
-    assert (refused.status, refused.code) == (409, "board_conflict")
-    assert refused.body["detail"].startswith("windows: all would be removed")
     assert (await api.call("PUT", "/v1/boards/windows?preview=true", old)).body["changed"]
-    removed = await api.call("PUT", "/v1/boards/windows?remove_windows=true", old)
+    removed = await api.call("PUT", "/v1/boards/windows", old)
     names = [window["name"] for window in removed.body["definition"]["windows"]]
     assert (removed.status, names) == (200, ["day", "week"])
 

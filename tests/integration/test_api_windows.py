@@ -261,7 +261,7 @@ async def test_a_window_that_was_removed_and_added_again_begins_with_the_next_on
     await api.define("again", rule="sum", windows=[*all_alone, day])
     await written(api, "again", add=1)
     body = {"rule": "sum", "windows": all_alone}
-    removed = await api.call("PUT", "/v1/boards/again?remove_windows=true", body)
+    removed = await api.call("PUT", "/v1/boards/again", body)
     assert removed.status == 200
     await api.define("again", rule="sum", windows=[*all_alone, day])
     assert [name for name, _ in await windows(api, "again")] == ["all"]
