@@ -138,12 +138,9 @@ def show(api: Api, name: str) -> None:
 @board.command(epilog="Example: tallyring board define trophies --rule sum --window day")
 @click.argument("name")
 @definition_options(required=True)
-@click.option(
-    "--remove-windows", is_flag=True, help="Remove the windows that are left out, with their ranks."
-)
 @DRY_RUN
 @api_options
-def define(api: Api, name: str, remove_windows: bool, dry_run: bool, **options: Any) -> None:
+def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Define the board NAME in every region, or change it.
 
     Options that are left out get their defaults: order high, the window 'all', and the ties and
@@ -151,8 +148,7 @@ def define(api: Api, name: str, remove_windows: bool, dry_run: bool, **options: 
     """
     definition = _definition(**options)
     before = _windows_of(api, name)
-    asked = {"preview": dry_run, "remove_windows": remove_windows}
-    query = {name: "true" for name, on in asked.items() if on}
+    query = {"preview": "true"} if dry_run else {}
     answer = api.send("PUT", f"/v1/boards/{segment(name)}", definition, query)
     api.show(answer, lambda: _changed(answer, dry_run) + _left_out(before, answer, dry_run))
 
