@@ -1,0 +1,104 @@
+"""Runs an agent from any source tree, using only its configuration file and HTTP API."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+from cluster.commands.api import Api
+from cluster.commands.terminal import CommandError
+from cluster.local_ring.agent import free_port
+
+ROOT = Path(__file__).parents[2]
+RELEASES = Path(__file__).with_name("releases")
+
+
+def wait_for(read, expected=True):
+    """Poll until `read()` returns `expected`; a timeout reports the last value."""
+    deadline_s = time.monotonic() + 60
+    while True:
+        try:
+            value = read()
+        except CommandError as error:
+            value = error.message
+        if value == expected or time.monotonic() > deadline_s:
+            break
+        time.sleep(0.1)
+    assert value == expected, value
+
+
+class Agent:
+    """An agent whose wall clock starts at `now`, whatever today's date is."""
+
+    def __init__(self, folder, name, now, tree=ROOT, seeds=()):
+        self.tree, self.data_dir, self.config = tree, folder / name, folder / f"{name}.toml"
+        self.process = None
+        address = f"127.0.0.1:{free_port()}"
+        self.api = Api(f"http://{address}", None, as_json=True)
+        shift_ms = round((datetime.fromisoformat(now).timestamp() - time.time()) * 1000)
+        secret = folder / "ring.secret"
+        secret.touch(0o600)
+        secret.write_text("only-for-the-compatibility-tests\n")
+        self.config.write_text(
+            f'[agent]\nregion = "{name}"\nlisten = "{address}"\ndata_dir = "{name}"\n'
+            f'clock = "manual"\nclock_shift_ms = {shift_ms}\nlog_level = "warning"\n'
+            f'[ring]\nname = "game"\nsecret_file = "ring.secret"\nseeds = {json.dumps(seeds)}\n'
+            "confirm_s = 0.5\n[keeping]\ninterval_s = 0.1\n"
+            "[gossip]\ninterval_s = 0.2\nbackoff_max_s = 1.0\n"
+        )
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.stop()
+
+    def python(self, *arguments, **options):
+        """Start Python with the agent's source tree first on its path."""
+        return subprocess.Popen(
+            [sys.executable, *map(str, arguments)],
+            cwd=self.tree,
+            env=os.environ | {"PYTHONPATH": f"{self.tree}:{self.tree / 'client'}"},
+            **options,
+        )
+
+    def start(self):
+        self.process = self.python("-m", "agent", "--config", self.config, start_new_session=True)
+        wait_for(self._is_ready)
+
+    def _is_ready(self):
+        assert self.process.poll() is None, "the agent exited"
+        return "entries" in self.api.get("/v1/boards/counters/entries")
+
+    def stop(self):
+        if self.process is not None and self.process.poll() is None:
+            self.process.terminate()
+            try:
+                assert self.process.wait(60) == 0
+            finally:
+                self.kill()
+
+    def kill(self):
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+    def set_clock(self, now):
+        self.api.send("POST", "/v1/clock", {"now": now})
+
+    def write(self, board, *entries):
+        return self.api.send("POST", f"/v1/boards/{board}/entries", {"entries": entries})["entries"]
+
+    def scores(self, board, window=None):
+        page = self.api.get(f"/v1/boards/{board}/entries", window=window)
+        return {entry["member"]: entry["score"] for entry in page["entries"]}
+
+    def metrics(self):
+        chunks = []
+        self.api.download("/metrics", {}, {}, chunks.append)
+        return b"".join(chunks).decode()

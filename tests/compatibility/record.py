@@ -1,0 +1,73 @@
+"""Records a release's fixtures: `python -m tests.compatibility.record NAME SOURCE_TREE`."""
+
+import json
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+from tests.compatibility import history, interface
+from tests.compatibility.agent_process import RELEASES, Agent, wait_for
+
+
+def archive(agent, target):
+    """Pack the data folder without the embedded Redis, owners or timestamps."""
+    with tarfile.open(target, "w:xz") as tar:
+        for path in sorted(agent.data_dir.rglob("*")):
+            entry = tarfile.TarInfo(str(path.relative_to(agent.data_dir)))
+            if path.is_file() and not entry.name.startswith(("valkey", "redis")):
+                assert bytes(agent.data_dir.parent) not in path.read_bytes(), path
+                entry.size, entry.mode = path.stat().st_size, 0o600
+                with path.open("rb") as file:
+                    tar.addfile(entry, file)
+
+
+def record_interface(agent, target):
+    with agent.python(interface.__file__, stdout=subprocess.PIPE, text=True) as process:
+        lines = set(process.stdout.read().splitlines())
+    assert process.returncode == 0
+    lines.update(interface.http_api(agent.api.get("/openapi.json")))
+    lines.update(interface.metrics(agent.metrics()))
+    target.write_text("".join(f"{line}\n" for line in sorted(lines)))
+
+
+def record(eu, us, target):
+    eu.start()
+    us.start()
+    history.write_monday(eu, us)
+    history.write_tuesday(eu, us)
+    us.stop()
+    # Otherwise an agent that opens the fixture would connect to the recorded port.
+    eu.api.send("POST", "/v1/ring/members/us/remove", {"force": True})
+    eu.write("points", *history.LAST_WRITES)
+    if (eu.tree / "agent/store/journal.py").exists():
+        eu.kill()
+        archive(eu, target / "killed.tar.xz")
+        eu.start()
+    wait_for(lambda: {key: eu.scores(*key) for key in history.SCORES}, history.SCORES)
+    (target / "responses.json").write_text(json.dumps(history.read_all(eu), indent=1) + "\n")
+    with (target / "final.jsonl").open("wb") as file:
+        eu.api.download(history.FINAL, {"format": "jsonl"}, {}, file.write)
+    record_interface(eu, target / "interface.txt")
+    eu.stop()
+    archive(eu, target / "stopped.tar.xz")
+    backup = eu.python("-m", "cluster.cli", "backup", target / "eu.backup", "--config", eu.config)
+    assert backup.wait() == 0
+
+
+def main(name, source_tree):
+    target, tree = RELEASES / name, Path(source_tree).resolve()
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir(parents=True)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
+        Agent(Path(folder), "us", history.TUESDAY, tree, [eu.api.url]) as us,
+    ):
+        record(eu, us, target)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
