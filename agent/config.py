@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import os
 import re
-import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from itertools import chain
 from math import inf
 from pathlib import Path
@@ -18,8 +17,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from agent.data_dir import LEGACY_DATA_DIR, default_data_dir
 from agent.errors import ConfigError
 from agent.limits import AGENT_NAME_BYTES_MAX
+from agent.text_files import TextFileError, parse_toml, read_text
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 EMBEDDED = "embedded"
@@ -44,7 +45,7 @@ class AgentSection:
     region: str
     name: str = ""
     listen: str = "127.0.0.1:7401"
-    data_dir: Path = Path("data")
+    data_dir: Path = LEGACY_DATA_DIR  # `parse` replaces it with `default_data_dir`
     clock: str = "system"
     clock_shift_ms: int = 0
     disk_free_min_bytes: int = 64 * 2**20
@@ -140,6 +141,9 @@ class ApiSection:
 
     origins: tuple[str, ...] = ()
     late_ms_max: int = 400
+    rank_wait_s: float = 0.5
+    after_wait_s: float = 2.0
+    shard_read_s: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +182,18 @@ class Config:
         return urlsplit(self.advertise).hostname in EVERY_ADDRESS
 
     @property
+    def warnings(self) -> tuple[tuple[str, str], ...]:
+        """Warnings to log at startup, as (event, detail)."""
+        if self.agent.data_dir is not LEGACY_DATA_DIR:
+            return ()
+        detail = (
+            f"agent.data_dir is not set; using the database in {LEGACY_DATA_DIR.absolute()}."
+            " Set agent.data_dir to this path, or the agent will not find its data when started"
+            " from another directory"
+        )
+        return (("legacy_data_dir", detail),)
+
+    @property
     def served(self) -> Sequence[int]:
         """The shards that this machine runs; of the configuration of one process, that shard."""
         return sorted({*chain(*_ranges(self.agent.run))}) or range(self.ring.shards)
@@ -186,11 +202,9 @@ class Config:
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
     """Read a configuration file, with the environment on top; ConfigError names the field."""
     try:
-        document = tomllib.loads(path.read_text())
-    except OSError as error:
-        raise ConfigError("--config", f"{path} can't be read: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError("--config", f"{path} is not valid TOML: {error}") from error
+        document = parse_toml(read_text(path), str(path))
+    except TextFileError as error:
+        raise ConfigError("--config", str(error)) from error
     return parse(document, path.parent, environ)
 
 
@@ -203,6 +217,9 @@ def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str])
     read = {name: _section(name, cls, document, folder, environ) for name, cls in sections.items()}
     config = Config(**read)
     _check(config)
+    if config.agent.data_dir is LEGACY_DATA_DIR:
+        data_dir = default_data_dir(folder, config.ring.name, config.name)
+        config = replace(config, agent=replace(config.agent, data_dir=data_dir))
     return config
 
 
@@ -236,7 +253,7 @@ def _section(
 
 def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_text: bool) -> Any:
     def path(_kind: type, text: Any) -> Path:
-        if not text or not isinstance(text, str):
+        if not text or not isinstance(text, str) or "\0" in text:
             raise ValueError("not a path")
         return folder / Path(text).expanduser()
 
@@ -246,8 +263,9 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
         elif from_text and hint == tuple[str, ...]:
             value = [item.strip() for item in value.split(",") if item.strip()]
         return msgspec.convert(value, hint, dec_hook=path)
-    except ValueError as error:
-        raise ConfigError(field_name, f"{value!r}: {error}") from None
+    except (ValueError, RuntimeError) as error:  # RuntimeError: ~user does not exist
+        shown = "" if field_name == "redis.url" else f" {value!r}"  # it may contain a password
+        raise ConfigError(field_name, f"invalid value{shown}: {error}") from None
 
 
 def _check(config: Config) -> None:
@@ -280,7 +298,7 @@ def _check(config: Config) -> None:
         )
     if config.redis.read not in ("primary", "replica"):
         raise ConfigError("redis.read", f"{config.redis.read!r} is not 'primary' or 'replica'")
-    if not 0 <= config.redis.port < 2**16:
+    if redis == EMBEDDED and not 0 <= config.redis.port < 2**16:
         raise ConfigError("redis.port", f"{config.redis.port} is no port")
     _check_origins(config)
     _check_shards(config)
@@ -290,11 +308,17 @@ def _check(config: Config) -> None:
         raise ConfigError("agent.facts_max", f"{config.agent.facts_max} is not above 0")
     if config.agent.log_level not in ("debug", "info", "warning", "error"):
         raise ConfigError("agent.log_level", f"{config.agent.log_level!r} is not a level")
+    _check_positive(config)
+
+
+def _check_positive(config: Config) -> None:
     for section_name in ("ring", "redis", "gossip", "projection", "repair", "keeping", "api"):
         section = getattr(config, section_name)
         for setting in fields(section):
             value = getattr(section, setting.name)
             if not isinstance(value, int | float) or setting.name == "port":
+                continue
+            if setting.name == "late_ms_max" and value == 0:
                 continue
             if not 0 < value < inf:  # neither does "not a number" pass
                 raise ConfigError(f"{section_name}.{setting.name}", f"{value} is not above 0")
@@ -317,6 +341,8 @@ def _check_shards(config: Config) -> None:
             f"{config.agent.run!r} names no shards of 0 to {shards - 1}",
             hint='like "0-3" or "0,2-3"; left out: all of them',
         )
+    if config.listen[1] + config.served[-1] >= 2**16:
+        raise ConfigError("agent.listen", f"the ports of {shards} shards would exceed 65535")
     if shards > 1 and not config.listen[1]:
         raise ConfigError("agent.listen", "port 0 does not go with shards: each has the next port")
 

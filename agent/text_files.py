@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import codecs
+import tomllib
 from pathlib import Path
+from typing import Any
 
 
 class TextFileError(ValueError):
@@ -40,3 +42,11 @@ def read_text(path: Path) -> str:
     except OSError as error:
         raise TextFileError(f"cannot read {path}: {error.strerror}") from error
     return decode_text(content, str(path))
+
+
+def parse_toml(text: str, source: str) -> dict[str, Any]:
+    """Parse a TOML document. Every failure is a TextFileError that names `source`."""
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise TextFileError(f"{source} is not valid TOML: {error}") from None

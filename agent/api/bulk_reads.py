@@ -78,7 +78,7 @@ async def show_several(call: Call) -> ReadsAnswer:
     """Read several ranks and tops, of any boards; each has its own answer or problem."""
     reads = (await call.decode(ReadsRequest)).reads
     call.services.overload.check(Reads.RANKS)
-    until_s = deadline()
+    until_s = deadline(call.services)
     await wait_stored(call, until_s)
     groups: dict[object, list[int]] = {}  # members and nothing more are read together, by window
     for at, read in enumerate(reads):

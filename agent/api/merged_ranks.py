@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from cachetools import LRUCache, TTLCache
 
-from agent.api.shard_client import READ_S, ShardCall, Shards
+from agent.api.shard_client import ShardCall, Shards
 from agent.boards.catalog import BoardWindow
 from agent.errors import Malformed, Unavailable
 from agent.limits import SCORE_MAX
@@ -53,9 +53,9 @@ class ShardMembers(NamedTuple):
 
 
 SHARD_VIEWS: ShardCall[ShardQueries, list[View]]
-SHARD_VIEWS = ShardCall("views", ShardQueries, list[View], within_s=READ_S)
+SHARD_VIEWS = ShardCall("views", ShardQueries, list[View], is_read=True)
 SHARD_AMONG: ShardCall[ShardMembers, View]
-SHARD_AMONG = ShardCall("among", ShardMembers, View, within_s=READ_S)
+SHARD_AMONG = ShardCall("among", ShardMembers, View, is_read=True)
 
 _SIZE = Query("page", 0, b"", 0)
 _Measured: TypeAlias = tuple[list[Histogram], list[View]]

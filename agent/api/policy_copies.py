@@ -28,7 +28,6 @@ ROWS_MAX = 2_000  # of one answer: one transaction, as a chunk of a peer
 SCANNED_AT_ONCE = 10_000
 HOLD_S = 1.0  # for which an answer waits for a change
 LOST_S = 3.0  # after which a shard that asks no more is not waited for
-COPIED_S = 2.0  # for which a change waits for the other shards
 RETRY_S = 0.2
 
 
@@ -104,7 +103,7 @@ class PolicyCopies:
         """Wait until the other shards have this one's policy, or do not answer."""
         loop, lsn = asyncio.get_running_loop(), self._changed_lsn
         with suppress(TimeoutError):
-            async with asyncio.timeout(COPIED_S):
+            async with asyncio.timeout(2 * self._shards.read_s):
                 while any(
                     asked.lsn < lsn and heard_s > loop.time() - LOST_S
                     for asked, heard_s in self._asked.values()

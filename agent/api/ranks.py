@@ -34,7 +34,6 @@ from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import Ranked, View
 
-RANK_WAIT_S = 0.5
 RANK_ENTRIES_MAX = 100  # of one write: one call reads all
 
 
@@ -277,7 +276,7 @@ async def ranks_of(
     """
     if len(members) > RANK_ENTRIES_MAX or services.overload.gives_way(Reads.RANKS):
         return {}
-    until_s = asyncio.get_running_loop().time() + RANK_WAIT_S
+    until_s = asyncio.get_running_loop().time() + services.config.api.rank_wait_s
     try:
         async with asyncio.timeout_at(until_s):
             placed = await shown_after(services, after, board, window, until_s)

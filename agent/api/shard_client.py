@@ -16,7 +16,7 @@ import msgspec
 from yarl import URL
 
 from agent.api.http.auth import SHARD
-from agent.config import Config
+from agent.config import ApiSection, Config
 from agent.errors import (
     EntryError,
     Indefinite,
@@ -34,8 +34,6 @@ from agent.shards import name_of_shard, shard_of, url_of
 PATH = "/v1/shard/"
 TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for
 WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
-READ_S = 1.0  # of a read of ranks: what a shard showed last is served sooner
-CONNECT_S = 1.0
 CALLS_MAX = 32  # that wait together
 # Of one request with several of them. One that is larger alone, with a client's whole batch, has a
 # request of its own.
@@ -134,6 +132,7 @@ class Shards:
             self._here = f"http://{config.agent.listen}"
             self._advertised = config.advertise
             self._region, self._ring = config.agent.region, config.ring.name
+        self.read_s = (config.api if config else ApiSection()).shard_read_s
         self._secrets = secrets
         self._session: aiohttp.ClientSession | None = None
         self._calls: Coalescer[tuple[int, str], tuple[bytes, float], Answered]
@@ -253,7 +252,7 @@ class Shards:
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
-        timeout = aiohttp.ClientTimeout(within_s, connect=CONNECT_S, sock_read=TIMEOUT_S)
+        timeout = aiohttp.ClientTimeout(within_s, connect=self.read_s, sock_read=TIMEOUT_S)
         ring = name_of_shard(self._ring, shard, self.count)
         token = shard_token(self._secrets()[0], self._region, ring)
         signed = {"Authorization": f"{SHARD} {token}", **(headers or {})}
@@ -306,7 +305,7 @@ class ShardCall(Generic[Request, Answer]):
     Args:
         request, answer: their types.
         writes: whether it changes anything: then a lost answer leaves the outcome open.
-        within_s: how long an answer may take, where that is less than of a request.
+        is_read: whether it times out after `api.shard_read_s`, so that older ranks can be served.
     """
 
     def __init__(
@@ -316,11 +315,11 @@ class ShardCall(Generic[Request, Answer]):
         answer: Any,
         *,
         writes: bool = False,
-        within_s: float | None = None,
+        is_read: bool = False,
     ) -> None:
         self.name = name
         self._writes = writes
-        self._within_s = within_s
+        self._is_read = is_read
         self._requests = msgspec.msgpack.Decoder(request)
         self._answers = msgspec.msgpack.Decoder(answer)
         self._function: Callable[[Any, Request], Awaitable[Answer]]
@@ -338,7 +337,7 @@ class ShardCall(Generic[Request, Answer]):
     ) -> Answer:
         """The answer of another shard, as `Shards.ask`; for reads it raises Refused alone."""
         try:
-            async with asyncio.timeout(self._within_s):
+            async with asyncio.timeout(shards.read_s if self._is_read else None):
                 answer = await shards.ask(shard, self.name, _encode(request), waits=waits)
         except (Indefinite, TimeoutError) as error:
             if self._writes:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from agent.api.merged_ranks import ShardMembers, about
-from agent.api.shard_client import READ_S, ShardCall, Shards
+from agent.api.shard_client import ShardCall, Shards
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
@@ -22,7 +22,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 TOGETHER_MAX = 256  # requests of which the members are read in one snapshot
 SHARD_STANDINGS: ShardCall[ShardMembers, list[Standing | None]]
-SHARD_STANDINGS = ShardCall("standings", ShardMembers, list[Standing | None], within_s=READ_S)
+SHARD_STANDINGS = ShardCall("standings", ShardMembers, list[Standing | None], is_read=True)
 
 
 class Standings:

@@ -19,7 +19,6 @@ from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
 from agent.ranks.reads import Query
 
-AFTER_S = 2.0  # of a request, however many windows it reads
 POLL_S = 0.01  # another agent's write arrives by gossip, which takes far longer than this
 
 
@@ -35,9 +34,9 @@ class Awaited(NamedTuple):
 SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
 
 
-def deadline() -> float:
+def deadline(services: Services) -> float:
     """Until when a request that comes now may wait, by the event loop's clock."""
-    return asyncio.get_running_loop().time() + AFTER_S
+    return asyncio.get_running_loop().time() + services.config.api.after_wait_s
 
 
 async def wait_stored(call: Call, until_s: float | None = None) -> None:
@@ -46,7 +45,7 @@ async def wait_stored(call: Call, until_s: float | None = None) -> None:
     if after is not None:
         position = parse_position(after, shards.count).get(shards.own)
         if position is not None:
-            await _stored(call.services, position, until_s or deadline())
+            await _stored(call.services, position, until_s or deadline(call.services))
 
 
 async def placed_after(
@@ -56,7 +55,9 @@ async def placed_after(
     after = call.query["after"]
     if after is None:
         return call.services.window(board, window)
-    return await shown_after(call.services, after, board, window, until_s or deadline())
+    return await shown_after(
+        call.services, after, board, window, until_s or deadline(call.services)
+    )
 
 
 async def shown_after(
@@ -91,7 +92,7 @@ async def _shown(services: Services, awaited: Awaited) -> bool:
         if left_s <= 0 or not await services.projector.wait_for(
             placed.board.name, placed.window.id, left_s, lsn=lsn, stamp=stamp
         ):
-            raise _late(position)
+            raise _late(services, position)
         services.ranks.require_newest()
         try:
             await services.ranks.views(placed, [Query("page", 0, b"", 0)])
@@ -110,12 +111,13 @@ async def _stored(services: Services, position: Position, until_s: float) -> Non
             while not position.covered(services.queue.state):  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
     except TimeoutError:
-        raise _late(position) from None
+        raise _late(services, position) from None
 
 
-def _late(position: Position) -> Unavailable:
+def _late(services: Services, position: Position) -> Unavailable:
     return Unavailable(
         "too_stale",
-        f"after: the write {str(position)!r} did not arrive here within {AFTER_S:g} s",
+        f"after: the write {str(position)!r} did not arrive here"
+        f" within {services.config.api.after_wait_s:g} s",
         hint="try again, or read without `after`",
     )

@@ -37,6 +37,7 @@ async def other_shard(
                 "machines": [f"http://127.0.0.1:{server.port - 1}"],
             },
             "redis": {"url": "redis://127.0.0.1"},
+            "api": {"shard_read_s": 60.0},
         }
         shards = Shards(parse(document, Path("/nowhere"), {}), lambda: [b"secret"])
         try:
@@ -78,10 +79,7 @@ async def test_after_an_unexpected_error_a_write_may_have_been_counted() -> None
             await shards.ask(1, "echo", msgspec.msgpack.encode("write"))
 
 
-async def test_however_many_calls_wait_another_one_is_answered(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(shard_client, "CONNECT_S", 10.0)  # for so many at once on a busy machine
+async def test_however_many_calls_wait_another_one_is_answered() -> None:
     waiting, over = list[object](), asyncio.Event()
     many = 120  # more than aiohttp's limit, and less than a server's backlog
 

@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
-from agent.config import parse
+from agent.config import load, parse
 from agent.errors import ConfigError
 from agent.ranks.rank_store import RankStore
+from agent.store.identity import Identity
+from agent.store.sqlite import SqliteStore
 
 
 def _parsed(**sections: dict[str, Any]) -> Any:
@@ -90,7 +92,7 @@ def test_a_time_that_never_comes_is_refused(value: float) -> None:
 
 
 @pytest.mark.parametrize(
-    ("section", "name", "value"), [("api", "late_ms_max", 0), ("redis", "port", 99_999)]
+    ("section", "name", "value"), [("api", "late_ms_max", -1), ("redis", "port", 99_999)]
 )
 def test_a_number_that_is_of_no_use_is_refused(section: str, name: str, value: int) -> None:
     with pytest.raises(ConfigError, match=rf"{section}\.{name}"):
@@ -112,3 +114,56 @@ async def test_an_address_of_redis_that_cant_be_used_is_refused_without_its_pass
     for found in refused:
         assert "redis.url" in str(found.value)
         assert "hunter2" not in str(found.value)
+
+
+MINIMAL = '[ring]\nname = "test"\nsecret_file = "ring.secret"\n[agent]\nregion = "eu"\n'
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_saved_on_windows_loads(tmp_path, encoding):
+    path = tmp_path / "agent.toml"
+    path.write_text(MINIMAL + 'data_dir = "données"\n\n', encoding, newline="\r\n")
+    assert load(path, {}).agent.data_dir == tmp_path / "données"
+
+
+@pytest.mark.parametrize(
+    ("line", "field"),
+    [
+        ('data_dir = "~no-such-user/data"', "agent.data_dir"),
+        (r'data_dir = "a\u0000"', "agent.data_dir"),
+        pytest.param("run = " + "[" * 5_000, "--config", id="nested"),
+        pytest.param("facts_max = " + "9" * 5_000, "--config", id="digits"),
+    ],
+)
+def test_invalid_input_is_a_config_error(tmp_path, line, field):
+    path = tmp_path / "agent.toml"
+    path.write_text(MINIMAL + line)
+    with pytest.raises(ConfigError) as raised:
+        load(path, {})
+    assert raised.value.field == field
+
+
+@pytest.mark.parametrize(
+    ("folder", "owner", "is_used"),
+    [
+        ("data", None, False),
+        ("data", ("test", "us"), False),
+        ("data", ("other", "eu"), False),
+        ("data", ("test", "eu"), True),
+        ("data/shard-1-of-2", ("test~1.2", "eu"), True),
+    ],
+)
+def test_the_working_directory_is_used_only_if_it_holds_this_agents_database(
+    tmp_path, monkeypatch, folder, owner, is_used
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / folder).mkdir(parents=True)
+    if owner:
+        SqliteStore(tmp_path / folder / "tallyring.db", Identity(*owner, "eu", 1, 1)).close()
+    config = _parsed()
+    assert config.agent.data_dir.absolute() == (tmp_path if is_used else Path("/nowhere")) / "data"
+    assert [event for event, _ in config.warnings] == (["legacy_data_dir"] if is_used else [])
+    explicit = _parsed(agent={"region": "eu", "data_dir": "data"})
+    assert explicit.agent.data_dir == Path("/nowhere/data")
+    Path("agent.toml").write_text(MINIMAL)
+    assert not load(Path("agent.toml"), {}).warnings
