@@ -1,7 +1,7 @@
 """Authorisation of public routes: by token, or for loopback addresses only.
 
-The form of the tokens file: docs/security.md. It is read again when it has changed; if that fails,
-the old tokens stay in force.
+The tokens file (docs/operations/security.md) is reloaded once per second. An empty file revokes all
+tokens. If it is unreadable or invalid, the previous tokens stay valid and an alarm is raised.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import hashlib
 import hmac
 import ipaddress
 import time
-import tomllib
 from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -24,6 +23,7 @@ from aiohttp import web
 
 from agent.errors import ConfigError, Forbidden, Unauthorized
 from agent.gossip.ring_secret import shard_token
+from agent.text_files import TextFileError, parse_toml, read_text
 
 Scope = Literal["read", "write", "admin"]
 CHECK_AGAIN_S = 1.0
@@ -65,7 +65,7 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _TokensFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    token: tuple[Token, ...]
+    token: tuple[Token, ...] = ()
 
 
 ALL_SCOPES: frozenset[Scope] = frozenset({"read", "write", "admin"})
@@ -75,12 +75,18 @@ LOOPBACK = Token("loopback", NO_TOKEN, ALL_SCOPES)
 
 
 def read_tokens(path: Path) -> tuple[Token, ...]:
-    """Read the tokens of a file (docs/security.md); ConfigError if it can't be used."""
+    """Read the tokens of a file; ConfigError if it can't be used."""
     try:
-        document = tomllib.loads(path.read_text())
-        return msgspec.convert(document, _TokensFile).token
-    except (OSError, ValueError) as error:
-        raise ConfigError("auth.tokens_file", f"{path} can't be used: {error}") from error
+        return _parse_tokens(read_text(path), str(path))
+    except TextFileError as error:
+        raise ConfigError("auth.tokens_file", str(error)) from error
+    except msgspec.ValidationError as error:
+        raise ConfigError("auth.tokens_file", f"{path} is invalid: {error}") from error
+
+
+@lru_cache(1)  # the file is read every second and rarely changes
+def _parse_tokens(text: str, source: str) -> tuple[Token, ...]:
+    return msgspec.convert(parse_toml(text, source), _TokensFile).token
 
 
 class Auth:
@@ -105,7 +111,7 @@ class Auth:
         self._secrets = secrets
         self._monotonic_s = monotonic_s
         self._tokens = () if tokens_file is None else read_tokens(tokens_file)
-        self._mtime_ns = 0 if tokens_file is None else tokens_file.stat().st_mtime_ns
+        self._error = ""
         self._checked_s = monotonic_s()
 
     def caller(self, request: web.BaseRequest, scope: Scope) -> Token:
@@ -137,9 +143,13 @@ class Auth:
     def check_shard(self, request: web.BaseRequest) -> None:
         """Refuse (Unauthorized) what no other shard of this region has sent to this one."""
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-        if scheme != SHARD or not any(
-            hmac.compare_digest(shard_token(secret, self._region, self._ring), token)
-            for secret in self._secrets()
+        if (
+            scheme != SHARD
+            or not token.isascii()
+            or not any(
+                hmac.compare_digest(shard_token(secret, self._region, self._ring), token)
+                for secret in self._secrets()
+            )
         ):
             raise Unauthorized("only the region's other shards send this, and to this one")
 
@@ -173,18 +183,25 @@ class Auth:
         return known
 
     def tokens(self) -> tuple[Token, ...]:
-        """The tokens in force; checks the file once a second, and reads it when it changed."""
+        """Return the valid tokens, reloading the file at most once per second."""
         path, now_s = self._path, self._monotonic_s()
         if path is None or now_s - self._checked_s < CHECK_AGAIN_S:
             return self._tokens
         self._checked_s = now_s
         try:
-            mtime_ns = path.stat().st_mtime_ns
-            if mtime_ns != self._mtime_ns:
-                self._tokens, self._mtime_ns = read_tokens(path), mtime_ns
-        except (OSError, ConfigError) as error:
-            _log.error("tokens_file_unusable", path=str(path), error=str(error))
+            self._tokens, self._error = read_tokens(path), ""
+        except ConfigError as error:
+            if str(error) != self._error:
+                _log.error("tokens_file_unusable", path=str(path), error=str(error))
+            self._error = str(error)
         return self._tokens
+
+    def file_problem(self) -> str:
+        """Return the alarm text while the tokens file cannot be loaded, otherwise ""."""
+        self.tokens()
+        return self._error and (
+            f"{self._error}. Fix the file; until then the previous tokens stay valid"
+        )
 
 
 @lru_cache(1024)
