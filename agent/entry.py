@@ -30,8 +30,8 @@ _ULID = re.compile(f"[0-7][{_CROCKFORD}]{{25}}", re.IGNORECASE)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 SECONDS = range(10**9, 10**10)
-"""Integers that are refused as an entry's time: these are seconds since 1970 (of the years 2001 to
-2286), sent by mistake in place of milliseconds."""
+"""Numbers that may be Unix seconds (years 2001 to 2286) sent in place of milliseconds."""
+NEAR_PRESENT_MS = 366 * 86_400_000
 ERASED_ACTOR = b"~erased:"
 """What the name of an erased actor is replaced by begins with; the hash follows, in hex."""
 
@@ -183,23 +183,36 @@ def integer(number: int | float, field: str) -> int:
     return number
 
 
+def check_not_seconds(at: int | float | str, now_ms: int, field: str) -> None:
+    """Reject (OutOfRange) a number that, read as Unix seconds, is within a year of `now_ms`.
+
+    Other small numbers are valid times in 1970, which historical data contains.
+    """
+    if isinstance(at, str) or not SECONDS.start <= at < SECONDS.stop:
+        return
+    if abs(at * 1_000 - now_ms) <= NEAR_PRESENT_MS:
+        raise OutOfRange(
+            "out_of_range",
+            f"{at} looks like Unix seconds; expected milliseconds",
+            field=field,
+            hint=f"send {round(at * 1_000)}, or an RFC 3339 timestamp",
+        )
+
+
 def time_ms(at: int | float | str, now_ms: int, field: str = "at") -> int:
     """The time of an event in ms since 1970, from RFC 3339 or integer milliseconds.
 
     Raises:
         Malformed: not a time, or one without an offset from UTC.
-        OutOfRange: further than 60 s ahead of `now_ms`, or outside the years 1 to 4199.
+        OutOfRange: further than 60 s ahead of `now_ms`, outside the years 1 to 4199, or in seconds.
     """
+    check_not_seconds(at, now_ms, field)
     ms = _ms_in(at) if isinstance(at, str) else integer(at, field)
     if ms is None:
         raise Malformed(
             f"{str(at)[:40]!r} is not an RFC 3339 time",
             field=field,
             hint="for example 2026-11-30T13:00:00Z, or integer milliseconds since 1970",
-        )
-    if not isinstance(at, str) and ms in SECONDS:
-        raise Malformed(
-            f"{at} is a time in seconds", field=field, hint="integer milliseconds since 1970"
         )
     if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
         raise OutOfRange("out_of_range", f"{ms} ms is outside the years 1 to 4199", field=field)

@@ -18,6 +18,7 @@ from agent.api.paging import PageCell, find_cells, read_page
 from agent.api.queries import (
     ACK,
     AFTER,
+    AFTER_OR_CURSOR,
     CELL_CODES,
     CLOSED_CODES,
     LIMIT,
@@ -151,7 +152,7 @@ async def show_actor(call: Call) -> ActorAnswer:
     "GET",
     "/v1/boards/{board}/actors/{member}",
     "read",
-    query=(WINDOW, NAME_CURSOR, LIMIT, AFTER),
+    query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
     codes=(*CELL_CODES, "too_stale"),
     shard="member",
 )

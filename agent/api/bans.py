@@ -16,15 +16,16 @@ from agent.api.answers import time_text
 from agent.api.call import Call
 from agent.api.http.route import Query, Route
 from agent.api.paging import check_open
-from agent.api.queries import CLOSED_CODES, DRY_RUN, LIMIT, NAME_CURSOR
+from agent.api.queries import AFTER_OR_CURSOR, CLOSED_CODES, DRY_RUN, LIMIT, NAME_CURSOR
 from agent.api.services import Services
 from agent.api.shard_client import ShardCall
+from agent.api.waiting import wait_stored
 from agent.boards.bans import EVERYWHERE, Ban, ban_of, history_of
 from agent.boards.erasures import KEY_BYTES
 from agent.crdt import flag
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, decode_space, is_own
-from agent.entry import Time, name_bytes, rfc3339, time_ms
+from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, NotFound, OutOfRange, Refused, TooLarge
 from agent.limits import HISTORY_BANS_MAX, TIME_MS_MAX
 from agent.replica.moderation import Erase, LiftBan, SetBan
@@ -277,7 +278,15 @@ async def _answer(call: Call, board: str, state: State) -> BanAnswer:
     )
 
 
-@Route("GET", "/v1/bans", "admin", query=(BOARD, MEMBER, NAME_CURSOR, LIMIT), boards="any")
+@Route(
+    "GET",
+    "/v1/bans",
+    "admin",
+    query=(BOARD, MEMBER, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
+    codes=("too_stale",),
+    boards="any",
+    shard="policy_copy",
+)
 async def list_bans(call: Call) -> BansAnswer:
     """List the bans in force, in pages."""
     board, cursor = call.query["board"], call.query["cursor"]
@@ -285,6 +294,7 @@ async def list_bans(call: Call) -> BansAnswer:
         call.caller.check_board(board)
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
     limit = call.query["limit"]
+    await wait_stored(call)
     state = call.services.queue.state
 
     def shown(member: bytes, ban: Ban) -> bool:
@@ -325,6 +335,7 @@ def _until_ms(until: int | float | str | None, now_ms: int) -> int | None:
     """The end of a ban, in ms since 1970; refuses what is no time, or not in the future."""
     if until is None:
         return None
+    check_not_seconds(until, now_ms, "until")
     ms = time_ms(until, TIME_MS_MAX, "until")
     if ms <= now_ms:
         raise OutOfRange(

@@ -9,7 +9,15 @@ from typing import Any
 from aiohttp import web
 
 from agent.api.http.auth import LOOPBACK, Token
-from agent.api.http.bodies import Body, answer_to, decoder_of, media_of, read_body
+from agent.api.http.bodies import (
+    JSON,
+    Body,
+    answer_to,
+    decoder_of,
+    media_of,
+    read_body,
+    without_bom,
+)
 from agent.api.http.shares import Holding, Shares
 from agent.api.services import Services
 from agent.boards.catalog import BoardWindow
@@ -45,7 +53,8 @@ class Call:
     async def body(self, bytes_max: int = REQUEST_BYTES_MAX) -> tuple[bytes, str]:
         """Read the body; returns it with its media type. Raises as agent/api/http/bodies.py."""
         media = media_of(self.request)
-        return await self.receive(bytes_max, self.services.bodies), media
+        data = await self.receive(bytes_max, self.services.bodies)
+        return without_bom(data) if media is JSON else data, media
 
     async def decode(
         self, kind: type[Body], bytes_max: int = REQUEST_BYTES_MAX, *, optional: bool = False

@@ -114,6 +114,11 @@ class Position(NamedTuple):
         return state.vv.get(self.inc, 0) >= self.seq
 
 
+def is_position(text: str) -> bool:
+    """Whether a text has the syntax of a write position."""
+    return all(map(_FORM.fullmatch, text.split(",")))
+
+
 def parse_position(text: str, shards: int = 1) -> dict[int, Position]:
     """The commits in a position that a write has answered, by shard; anything else is Malformed.
 

@@ -16,7 +16,7 @@ from agent.api.http.problem import EntryProblem
 from agent.api.http.route import Route
 from agent.api.queries import ACK, ACK_CODES, AFTER, KEY_CODES, MAX_LAG, PARTIAL
 from agent.api.waiting import wait_stored
-from agent.api.writing import Counted, problems_of, submit, submit_one, take_header_key
+from agent.api.writing import KEY_HEADERS, Counted, problems_of, submit, submit_one, take_header_key
 from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Group
 from agent.crdt.total import saturated
@@ -80,6 +80,7 @@ _amount: Decoder[int | float] = Decoder(int | float)  # type: ignore[arg-type]
     (CounterAdd,),
     query=(ACK,),
     codes=("out_of_range", *KEY_CODES, *ACK_CODES),
+    headers=KEY_HEADERS,
     boards="counters",
     shard="member",
 )

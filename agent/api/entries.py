@@ -23,6 +23,7 @@ from agent.api.ranks import ranks_of
 from agent.api.services import window_of
 from agent.api.writing import (
     DATA_DECODERS,
+    KEY_HEADERS,
     Counted,
     EntryAnswer,
     problems_of,
@@ -89,6 +90,7 @@ _board_entry_batch: Decoder[BoardEntryBatch] = Decoder(BoardEntryBatch)
     (Entry, EntryBatch),
     query=(RANK, RANK_WINDOW, ACK, PARTIAL),
     codes=(*WRITE_CODES, "unknown_window"),
+    headers=KEY_HEADERS,
 )
 async def write_entries(call: Call) -> WriteAnswer:
     """Write one entry, or a batch, all or none."""

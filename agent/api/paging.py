@@ -128,7 +128,7 @@ _Fields: TypeAlias = tuple[
     int,
     str,
     bool,
-    Annotated[int, msgspec.Meta(gt=-(2**53), lt=2**53)],
+    Annotated[int, msgspec.Meta(gt=-(2**63), le=2**63 - 1)],
     Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)],
 ]
 _fields = msgspec.msgpack.Decoder(_Fields)

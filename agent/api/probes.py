@@ -11,7 +11,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from agent.api.call import Call
 from agent.api.http.route import Query, Route
-from agent.entry import rfc3339, time_ms
+from agent.entry import check_not_seconds, rfc3339, time_ms
 from agent.errors import Malformed, NotFound
 from agent.limits import TIME_MS_MAX
 from agent.projection.status import Phase
@@ -95,6 +95,8 @@ async def set_clock(call: Call) -> ClockAnswer:
             hint='agent.clock = "manual" in the configuration makes it settable',
         )
     now = (await call.decode(ClockSet)).now
+    for present_ms in (clock.now_ms(), call.services.now_ms()):
+        check_not_seconds(now, present_ms, "now")
     clock.set_ms(time_ms(now, TIME_MS_MAX, "now"))
     await asyncio.to_thread(clock.keep)
     call.services.projector.wake()  # windows begin and end by it

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agent.api.consistency import is_position
 from agent.api.http.route import Query
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 
@@ -11,6 +12,13 @@ LIMIT = Query("limit", "integer", "how many to show", PAGE_DEFAULT, 1, PAGE_MEMB
 NAME_CURSOR = Query("cursor", "string", "go on after this name: `next` of the page before", least=1)
 AFTER = Query(
     "after", "string", "wait until the read includes the write of this position (2 s)", least=1
+)
+AFTER_OR_CURSOR = Query(
+    "after",
+    "string",
+    "A write's `position` to wait for. Any other value is treated as `cursor`.",
+    least=1,
+    resolve=lambda text: "after" if is_position(text) else "cursor",
 )
 MAX_LAG = Query("max_lag_ms", "integer", "refuse an answer that is staler than this (too_stale)")
 ACK = Query("ack", "string", "`local`, or `replicated`: another region durably has it", "local")

@@ -11,7 +11,15 @@ from agent.api.call import Call
 from agent.api.consistency import AsOf
 from agent.api.http.route import Route
 from agent.api.paging import PageCell, check_open, find_cells, read_page
-from agent.api.queries import AFTER, CELL_CODES, CLOSED_CODES, DRY_RUN, LIMIT, NAME_CURSOR, WINDOW
+from agent.api.queries import (
+    AFTER_OR_CURSOR,
+    CELL_CODES,
+    CLOSED_CODES,
+    DRY_RUN,
+    LIMIT,
+    NAME_CURSOR,
+    WINDOW,
+)
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ScoringRule
 from agent.crdt import body, hybrid_clock, result
@@ -68,7 +76,7 @@ class RetractionAnswer(msgspec.Struct):
     "GET",
     "/v1/boards/{board}/results/{member}",
     "read",
-    query=(WINDOW, NAME_CURSOR, LIMIT, AFTER),
+    query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
     codes=(*CELL_CODES, "too_stale"),
     shard="member",
 )

@@ -84,6 +84,8 @@ async def serve_in_shard(call: Call, route: Route) -> object | None:
         return await _merged(call, route, route.merge)
     if route.shard in ("any", "each"):
         return None
+    if route.shard == "policy_copy" and call.query["after"] is None:
+        return None
     member = call.parts.get("member") or call.parts.get("name", "")
     return await _served_by(call, shards.of(member) if route.shard == "member" else 0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
@@ -34,6 +35,9 @@ from agent.replica.operation import Written
 from agent.store.commit_queue import Receipt
 
 KEY_HEADER = "Idempotency-Key"
+KEY_HEADERS = ((KEY_HEADER, "The `key` of a single entry, bare or in double quotes."),)
+# The IETF draft's syntax: a structured field string (RFC 8941), whose parameters are ignored.
+_QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"(?:; *[a-z*].*)?')
 
 
 class EntryAnswer(msgspec.Struct):
@@ -100,6 +104,8 @@ def take_header_key(call: Call, entry: Entry | None) -> None:
         return
     if entry is None:
         raise Malformed("goes with a single entry; a batch has `key` in each", field=KEY_HEADER)
+    if entry.key != key and (quoted := _QUOTED_KEY.fullmatch(key)):
+        key = re.sub(r"\\(.)", r"\1", quoted[1])
     if entry.key not in (None, key):
         raise Malformed("differs from the entry's own `key`", field=KEY_HEADER)
     entry.key = key

@@ -403,3 +403,28 @@ async def test_a_file_that_can_not_be_used(tmp_path: Path, text: str) -> None:
         read_tokens(file)
     with pytest.raises(ConfigError, match=r"auth\.tokens_file"):
         read_tokens(tmp_path / "absent.toml")
+
+
+@pytest.fixture
+def tokens_file(api, monkeypatch):
+    """The agent's tokens file, reloaded on every request and restored afterwards."""
+    monkeypatch.setattr(auth, "CHECK_AGAIN_S", 0)
+    path = api.services.config.auth.tokens_file
+    yield path
+    path.write_text(TOKENS)
+    api.services.auth.tokens()
+
+
+@pytest.mark.parametrize("text", ["", "\ufeff\r\n", '# [[token]]\n# name = "reader"\n'])
+async def test_removing_the_last_token_revokes_it(api, tokens_file, text):
+    tokens_file.write_text(token("last", "read") + "\n", "utf-8-sig", newline="\r\n")
+    assert (await call(api, "last", "GET", "/v1/boards")).status == 200
+    mtime_ns = tokens_file.stat().st_mtime_ns
+    tokens_file.write_text(text, "utf-8")
+    os.utime(tokens_file, ns=(mtime_ns, mtime_ns))  # as deployment tools with fixed timestamps do
+    assert (await call(api, "last", "GET", "/v1/boards")).code == "unauthorized"
+
+
+async def test_the_manual_clock_rejects_unix_seconds(api):
+    response = await call(api, "boss", "POST", "/v1/clock", {"now": api.services.now_ms() // 1_000})
+    assert "milliseconds" in response.body["detail"]

@@ -23,6 +23,7 @@ from msgspec import inspect
 from agent.api.http.shares import Holding
 from agent.errors import EntryError, Malformed, TooLarge, UnsupportedMedia
 from agent.limits import BODY_FREE_BYTES, BODY_TIME_S
+from agent.text_files import TextFileError, decode_text
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -71,6 +72,8 @@ def refuse(error: Exception, body: Any) -> NoReturn:
     """Raise the refusal for a decoding error; it names the wrong field."""
     if isinstance(error, RecursionError):
         raise Malformed("the body is nested too deeply") from None
+    if isinstance(error, UnicodeDecodeError):
+        raise Malformed("body: contains a string that is not valid UTF-8") from None
     text = str(error)
     match = _ERROR.fullmatch(text)
     what, path = (match["what"], match["path"] or "") if match else (text, "")
@@ -178,6 +181,16 @@ async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) 
         data = _unpacked(data, request.headers["Content-Encoding"].lower(), bytes_max)
         holding.grow(len(data) - BODY_FREE_BYTES)
     return data
+
+
+def without_bom(data: bytes) -> bytes:
+    """Return a JSON body as plain UTF-8. One posted from a file may have a BOM or be UTF-16."""
+    if data[:1].isascii():
+        return data
+    try:
+        return decode_text(data, "body").encode()
+    except TextFileError as error:
+        raise Malformed(str(error)) from None
 
 
 def _unpacked(data: bytes, encoding: str, bytes_max: int) -> bytes:

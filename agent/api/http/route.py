@@ -21,6 +21,7 @@ class Query:
     """A query parameter. Integers are within least..greatest; booleans are `true` or `false`.
 
     Of a string `least` is its length, for the OpenAPI document alone.
+    `resolve` maps a value to the name of the parameter that it sets, if that can be another one.
     """
 
     name: str
@@ -29,6 +30,7 @@ class Query:
     default: QueryValue = None
     least: int = 0
     greatest: int = 2**53 - 1
+    resolve: Callable[[str], str] | None = None
 
     def parse(self, text: str) -> QueryValue:
         """The parameter's value; Malformed if it is not of its kind, or out of its bounds."""
@@ -68,7 +70,8 @@ class Route:
         concerns the ring or every board, the default; "counters" for that board; "any" where the
         handler checks each board that the request names, or shows nothing of a board.
     shard: of a ring with shards, which one serves it: "any"; "member", that of the path's member;
-        "policy", the first one, whose definitions, bans and erasures the others copy; or "each".
+        "policy", the first one, whose definitions, bans and erasures the others copy;
+        "policy_copy", any shard, or the first one if the request has `after`; or "each".
     merge: where each shard answers from its own data: makes one answer of the call and theirs, with
         None for shards that have nothing to say.
     lacking: codes of errors that say so, beside a `total` of 0.
@@ -89,7 +92,7 @@ class Route:
     headers: tuple[tuple[str, str], ...] = ()
     statuses: tuple[int, ...] = (200,)
     boards: Boards = "all"
-    shard: Literal["any", "member", "policy", "each"] = "any"
+    shard: Literal["any", "member", "policy", "policy_copy", "each"] = "any"
     merge: Callable[[Any, Sequence[Any]], Any] | None = None
     lacking: tuple[str, ...] = ()
     url_caller: Callable[[Any, Mapping[str, str], str], Token] | None = None
@@ -145,8 +148,9 @@ class Route:
             if query is None:
                 hint = f"known here: {', '.join(known)}" if known else "this route takes none"
                 raise Malformed(f"query: unknown parameter {name[:80]!r}", hint=hint)
-            if name in seen:
-                raise Malformed(f"query: {name} is given twice")
-            seen.add(name)
-            values[name] = query.parse(value)
+            target = query.resolve(value) if query.resolve else name
+            if target in seen:
+                raise Malformed(f"query: {target} is given twice")
+            seen.add(target)
+            values[target] = query.parse(value)
         return values
