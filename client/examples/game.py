@@ -1,4 +1,4 @@
-"""A game's service: takes results, answers with the winner's rank, and shows the live top.
+"""Example game service: records results, returns the winner's rank and shows a live top 10.
 
 It needs aiohttp, and a board: tallyring board define trophies --rule sum
 python game.py http://127.0.0.1:7401 http://127.0.0.1:7402
@@ -24,10 +24,10 @@ async def regions(app: web.Application) -> AsyncIterator[None]:
 
 async def finish_match(request: web.Request) -> web.Response:
     game, match = request.app[GAME], await request.json()
-    once = {"key": match["id"], "at": match["ended_ms"]}  # the same, if this request comes again
+    once = {"key": match["id"], "at": match["ended_ms"]}  # identical when this request is retried
     await game.send_later(Entry("trophies", match["loser"], add=-20, **once))
     won = await game.add("trophies", match["winner"], 30, **once)
-    if won.queued:  # no region answers now: it is in the outbox, and is sent later
+    if won.queued:  # no region is reachable; the outbox sends it later
         return web.json_response({"queued": True}, status=202)
     me = await game.rank("trophies", match["winner"], after=won)
     return web.json_response({"rank": me.rank, "trophies": me.score, "is_new": me.includes_after})
@@ -50,4 +50,5 @@ app = web.Application()
 app.cleanup_ctx.append(regions)
 app.add_routes([web.get("/", show_page), web.get("/live", show_live)])
 app.add_routes([web.post("/matches", finish_match)])
-web.run_app(app, port=int(os.getenv("PORT", "8080")), handler_cancellation=True, shutdown_timeout=1)
+port = int(os.getenv("PORT", "8080"))
+web.run_app(app, host="127.0.0.1", port=port, handler_cancellation=True, shutdown_timeout=1)

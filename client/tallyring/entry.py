@@ -33,9 +33,6 @@ class Entry:
         at: when it happened, by default now: a datetime, or ms since 1970.
         key: names the entry, by default at random. Give your own, such as a match's id, where the
             same event may reach you twice; then give its `at` as well.
-
-    Raises:
-        ValueError: a `key` without `at`: with the time of each try it would count each time.
     """
 
     board: str = field(kw_only=False)
@@ -45,18 +42,12 @@ class Entry:
     actor: str | None = None
     present: bool | None = None
     data: Any = None
-    at: datetime | int | None = None
-    key: str | None = None
+    at: datetime | int = field(default_factory=_now_ms)
+    key: str = field(default_factory=_new_key)
 
     def __post_init__(self) -> None:
         """Keep the time in ms, as it is sent. Files of outboxes may also have it as text."""
         at: Any = self.at
-        if at is None:
-            if self.key is not None:
-                raise ValueError("at: missing; an entry with your own `key` needs its event's time")
-            at = _now_ms()
-        if self.key is None:
-            object.__setattr__(self, "key", _new_key())
         if isinstance(at, str):
             at = datetime.fromisoformat(at)
         if isinstance(at, datetime):

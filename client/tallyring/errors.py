@@ -19,6 +19,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 if TYPE_CHECKING:
     from tallyring.entry import Entry
 
+# These blame the request or its credentials. After any other proxy status, try another region.
+_FINAL_PROXY_STATUSES = frozenset({400, 401, 403, 407, 414, 431})
+
 
 class TallyringError(Exception):
     """The root of this package's errors.
@@ -88,16 +91,21 @@ def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | 
         document = json.loads(body)
     except ValueError:
         document = None
-    if isinstance(document, dict) and "code" in document:
-        after = headers.get("Retry-After", "")
-        return refusal(document, status, float(after if after.isdigit() else 0) or 1.0)
-    text = f"no agent answered, but a {status}: {body[:200].decode(errors='replace')}"
+    retry_after = headers.get("Retry-After", "")
+    retry_after_s = float(retry_after if retry_after.isdecimal() else 0) or 1.0
+    # API gateways also return JSON with a `code`; only an agent adds `definite`.
+    if isinstance(document, dict) and document.keys() >= {"code", "definite"}:
+        return refusal(document, status, retry_after_s)
+    text = body[:200].decode(errors="replace")
+    if "Location" in headers:
+        text = f"redirect to {headers['Location']}"
+    detail = f"HTTP {status} from a server that is not an agent: {text}"
     if status >= 500:
-        return Unreachable(text)
-    document = {"detail": text}
-    if status == 413:  # a proxy takes less than an agent does: smaller requests get through
-        document["code"] = "too_large"
-    return refusal(document, status)
+        return Unreachable(detail)
+    if status == 413:  # the proxy's limit is lower than the agent's, so smaller batches may pass
+        return refusal({"code": "too_large", "detail": detail}, status)
+    kind = Refused if status in _FINAL_PROXY_STATUSES else Unavailable
+    return kind({"detail": detail}, status, retry_after_s)
 
 
 class Malformed(Refused):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Lock
 
@@ -21,26 +22,32 @@ class Outbox:
     What `put` has taken is on the disk when it returns. A file belongs to one process at a time.
 
     Raises:
-        TallyringError: another process has the file.
+        TallyringError: the file is locked, unreadable or not an outbox.
     """
 
     def __init__(self, path: Path | None) -> None:
         self._lock = Lock()
-        self._size = 0
-        self._file = sqlite3.connect(path or ":memory:", timeout=LOCKED_S, check_same_thread=False)
         try:
-            self._file.executescript(
-                "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;"
-                "PRAGMA synchronous = FULL;"
-                "CREATE TABLE IF NOT EXISTS entries"
-                " (number INTEGER PRIMARY KEY AUTOINCREMENT, entry TEXT NOT NULL)"
-            )
-            (self._size,) = self._file.execute("SELECT count(*) FROM entries").fetchone()
-        except sqlite3.OperationalError as error:
-            self._file.close()
-            raise TallyringError(
-                f"{path} can't be used ({error}): each process needs an outbox of its own"
-            ) from error
+            with ExitStack() as on_error:
+                self._file = sqlite3.connect(
+                    path or ":memory:", timeout=LOCKED_S, check_same_thread=False
+                )
+                on_error.callback(self._file.close)
+                if path is not None and not _is_outbox(self._file, path):
+                    raise TallyringError(
+                        f"{path} is not an outbox of the Python client and was left unchanged"
+                    )
+                self._file.executescript(
+                    "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
+                    "CREATE TABLE IF NOT EXISTS entries"
+                    " (number INTEGER PRIMARY KEY AUTOINCREMENT, entry TEXT NOT NULL)"
+                )
+                self._size: int = self._file.execute("SELECT count(*) FROM entries").fetchone()[0]
+                on_error.pop_all()
+        except sqlite3.Error as error:
+            locked = error.sqlite_errorcode == sqlite3.SQLITE_BUSY
+            hint = "; each process needs its own outbox" if locked else ""
+            raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
 
     def __len__(self) -> int:
         """How many entries wait."""
@@ -51,17 +58,17 @@ class Outbox:
 
         Raises:
             OutboxFull: more than ENTRIES_MAX would wait.
-            TallyringError: the file can't be written; its disk may be full.
+            TallyringError: the file cannot be written; its disk may be full.
         """
         rows = [(json.dumps(entry.document()),) for entry in entries]
         with self._lock:
             if self._size + len(entries) > ENTRIES_MAX:
-                raise OutboxFull(f"{self._size} entries wait already, at most {ENTRIES_MAX} may")
+                raise OutboxFull(f"outbox is full: {self._size} entries, limit {ENTRIES_MAX}")
             try:
                 with self._file:
                     self._file.executemany("INSERT INTO entries (entry) VALUES (?)", rows)
             except sqlite3.Error as error:
-                raise TallyringError(f"the outbox can't be written: {error}") from error
+                raise TallyringError(f"the outbox cannot be written: {error}") from error
             self._size += len(entries)
 
     def after(self, number: int, limit: int) -> list[tuple[int, Entry]]:
@@ -83,3 +90,18 @@ class Outbox:
         """Close the file."""
         with self._lock:
             self._file.close()
+
+
+def _is_outbox(database: sqlite3.Connection, path: Path) -> bool:
+    """Lock the file and check, without writing, that it is an outbox or empty."""
+    try:
+        database.execute("PRAGMA locking_mode = EXCLUSIVE")
+        columns = [row[1] for row in database.execute("PRAGMA table_info(entries)")]
+        has_schema = database.execute("SELECT 1 FROM sqlite_master").fetchall()
+    except sqlite3.DatabaseError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB:
+            return False
+        raise
+    if has_schema:
+        return columns == ["number", "entry"]
+    return not path.exists() or path.stat().st_size != 1  # SQLite reads one byte as an empty file

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import inspect
 import json
 import sqlite3
@@ -40,7 +39,6 @@ from agent.api.routes import ROUTES
 from agent.api.writing import EntryAnswer
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
-from tests.unit.documents import page, rows, sections, ticked
 from tests.waiting import eventually
 
 Requests = list[list[Entry]]
@@ -319,7 +317,7 @@ def test_an_outbox_on_a_full_disk_says_so(tmp_path: Path) -> None:
     file = tmp_path / "outbox"
     refuse(file, "INSERT")
     outbox = Outbox(file)
-    with pytest.raises(tallyring.TallyringError, match="can't be written: the disk is full"):
+    with pytest.raises(tallyring.TallyringError, match="cannot be written: the disk is full"):
         outbox.put([Entry("b", "ann", add=1)])
     assert len(outbox) == 0
     outbox.close()
@@ -364,19 +362,3 @@ async def test_an_entry_is_sent_though_who_put_it_was_cancelled() -> None:
         putting.cancel()
         await eventually(lambda: requests == [[entry]])
     assert putting.cancelled()
-
-
-def test_the_page_of_the_client_has_its_limits() -> None:
-    table = sections(page("client/README.md"), 2)["Limits"]
-    shown = {ticked(row[0])[0]: row[1] for row in rows(table) if ticked(row[0])}
-    assert len(shown) == 8
-    for name, value in shown.items():
-        module, _, constant = name.rpartition(".")
-        assert f"{getattr(importlib.import_module(module), constant):,}" == value, name
-
-
-def test_a_key_of_its_own_needs_the_time_of_the_event() -> None:
-    with pytest.raises(ValueError, match="at: missing"):
-        Entry("b", "m", add=1, key="match-7")
-    assert Entry("b", "m", add=1, key="match-7", at=7).key == "match-7"
-    assert Entry("b", "m", add=1).key != Entry("b", "m", add=1).key

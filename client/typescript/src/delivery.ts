@@ -60,8 +60,6 @@ export class MemoryOutbox implements Outbox {
 export function made(given: Entry): Entry {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   const key = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  if (given.key !== undefined && given.at === undefined)
-    throw new TypeError("at: missing; with a `key` of its own an entry has its event's time");
   return { ...given, at: given.at ?? Date.now(), key: given.key ?? key };
 }
 

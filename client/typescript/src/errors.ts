@@ -12,6 +12,8 @@ const PASSING = new Set([
   ...["rate_limited", "removed", "leaving", "fork"],
   ...["busy", "internal", "not_counted", "rebuilding"],
 ]);
+/** These blame the request or its credentials. After any other proxy status, try another region. */
+const FINAL_PROXY_STATUSES = [400, 401, 403, 407, 414, 431];
 
 /** `entry` is that of a write which failed: given to `write` again, it counts once. */
 export class TallyringError extends Error {
@@ -40,6 +42,7 @@ export class Refused extends TallyringError {
 
 /** Whether a later try, or another region, may do. */
 export function passes(error: unknown): boolean {
-  if (error instanceof Refused) return error.status >= 500 || PASSING.has(error.code);
-  return error instanceof Unreachable;
+  if (!(error instanceof Refused)) return error instanceof Unreachable;
+  if (!error.code) return !FINAL_PROXY_STATUSES.includes(error.status);
+  return error.status >= 500 || PASSING.has(error.code);
 }

@@ -12,10 +12,20 @@ const DEAD_MS = 5_000; // without one: then the file is free
 const LOOK_MS = 100; // between two looks at the lock
 const SETTLE_MS = 1_000; // in which all that found it free have written to the lock
 
+const PUT_LINE = /^\[\[\d+,\{.*"member":/s;
+const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
+
 /**
- * Each line is what one call has put, `[[number, entry], ...]`, or removed, `[number, ...]`. A line
- * that was cut off by a crash or a full disk is skipped: its call did not resolve.
+ * The format has no header. Each line is one call: a put, `[[number, entry], ...]`, or a removal,
+ * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
+ * Appends start with a newline, so the first line is either empty or a complete put.
  */
+function isOutbox(lines: string[]): boolean {
+  if (PUT_LINE.test(lines.find(Boolean) ?? "")) return true;
+  return !lines[0] && lines.every((line) => REMOVAL_OR_TORN_LINE.test(line));
+}
+
+/** A durable outbox in an append-only file. */
 export class FileOutbox extends MemoryOutbox {
   readonly #id = crypto.randomUUID();
   readonly #lock: string;
@@ -73,13 +83,26 @@ export class FileOutbox extends MemoryOutbox {
     return result;
   }
 
-  async #open(): Promise<void> {
-    if (!this.#beat) await this.#own();
+  /** Read the file's lines. Throws if this class did not write it. */
+  async #readLines(): Promise<string[]> {
     const text = await readFile(this.path, "utf8").catch((error) => {
       if (error.code !== "ENOENT") throw error;
       return "";
     });
-    for (const line of text.split("\n")) {
+    const lines = text.replaceAll("\0", "").split("\n"); // a power loss can leave zeros
+    if (!isOutbox(lines))
+      throw new TallyringError(
+        `${this.path} is not an outbox of the TypeScript client and was left unchanged`,
+      );
+    return lines;
+  }
+
+  async #open(): Promise<void> {
+    if (!this.#beat) {
+      await this.#readLines(); // never touch the lock file of another program
+      await this.#own();
+    }
+    for (const line of await this.#readLines()) {
       let parts: (number | [number, Entry])[] = [];
       try {
         parts = JSON.parse(line);

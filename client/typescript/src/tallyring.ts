@@ -6,6 +6,7 @@ import type { components } from "../api.js";
 import { Delivery, MemoryOutbox, made } from "./delivery.js";
 import type { OnRefused, Outbox, Tally } from "./delivery.js";
 import { type Entry, Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import { errorOf, send } from "./http.js";
 
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
@@ -214,8 +215,8 @@ export class Client {
     this.#timeoutMs = timeoutMs;
     this.#afterMs = afterMs;
     this.#keeps = outbox !== undefined;
-    const send = (entries: Entry[]) => this.#writeAll(entries);
-    this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+    const writeAll = (entries: Entry[]) => this.#writeAll(entries);
+    this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), writeAll, onRefused);
     if (outbox) void this.#delivery.start(); // an earlier process may have left entries
   }
 
@@ -460,7 +461,7 @@ export class Client {
       try {
         const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
         const url = region.url + where + search(options.query ?? {});
-        const response = await fetch(url, { method, headers, body, signal });
+        const response = await send(url, { method, headers, body, signal });
         if (response.ok) {
           const answer = await response.json();
           call.succeeded(region);
@@ -599,22 +600,6 @@ function late(): Refused {
 
 function unreachable(region: Region, cause: unknown): Unreachable {
   return new Unreachable(`${region.url} did not answer: ${cause}`, { cause });
-}
-
-/** The error of an answer that is no success; where a proxy answered it has no code. */
-async function errorOf(response: Response): Promise<TallyringError> {
-  const text = await response.text();
-  const { status, headers } = response;
-  try {
-    const problem = JSON.parse(text);
-    const afterS = Number(headers.get("Retry-After")) || 1; // a proxy may give a date
-    if (problem.code) return new Refused(problem, status, 1_000 * afterS);
-  } catch {} // a page
-  const detail = `no agent answered, but a ${status}: ${text.slice(0, 200)}`;
-  if (status >= 500) return new Unreachable(detail);
-  // A proxy takes less than an agent does: smaller requests get through.
-  const problem = status === 413 ? { detail, code: "too_large" as const } : { detail };
-  return new Refused(problem, status, 1_000);
 }
 
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */

@@ -1,10 +1,11 @@
 // Run by tests/integration/test_client_typescript.py, which gives two regions' URLs and loses
 // answers of the first one meanwhile.
 import assert from "node:assert/strict";
-import { appendFile, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { appendFile, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { json } from "node:stream/consumers";
 import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
@@ -413,7 +414,58 @@ test("what waits in memory alone is handed back at the end", async () => {
   assert.deepEqual(back.sort(), [["ann", true], ["hits", true]]);
 });
 
+test("an error or a redirect from a proxy fails over", async () => {
+  const agent = await region(() => [200, { entries: [{ member: "ann" }], position: "1.1" }]);
+  for (const status of [301, 302, 303, 404, 405, 408, 429]) {
+    const proxy = await region(() => [status, { code: "not_found" }, { Location: agent }]);
+    assert.equal((await new Client([proxy, agent]).add("b", "ann")).region, agent);
+  }
+});
 
-test("a key of its own needs the time of the event", async () => {
-  await assert.rejects(game.add("once", "ann", 1, { key: "match-7" }), /at: missing/);
+test("a write follows only redirects that keep its body", async () => {
+  const redirect = (status) => region(({ url }) => [status, "", { Location: urls[1] + url }]);
+  const moved = new Client(await redirect(301), { timeoutMs: 900 });
+  await assert.rejects(moved.count("redirected", 1), TallyringError);
+  const after = await new Client(await redirect(308)).count("redirected", 10);
+  assert.equal(await game.counter("redirected", { after }), 10);
+});
+
+test("a batch is split until the proxy accepts it", async () => {
+  const stored = [];
+  const url = await region(async (request) => {
+    const { entries } = await json(request);
+    if (entries.length > 2) return [413, "too large"];
+    stored.push(...entries.map(({ member }) => member));
+    return [200, { entries }];
+  });
+  const client = new Client(url);
+  await client.sendLater(...[..."abcdefg"].map((member) => ({ board: "b", member, add: 1 })));
+  await client.close();
+  assert.equal(stored.join(""), "abcdefg");
+});
+
+test("a file that is not an outbox is left unchanged", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tallyring-"));
+  const file = join(folder, "file");
+  const others = ["SQLite format 3\0\n", "notes", '{"a":1}\n', "[1,2]\n", "\n[ring]\n", "[\n1\n]"];
+  for (const content of others) {
+    await writeFile(file, content);
+    await assert.rejects(new FileOutbox(file).size(), /not an outbox/);
+    assert.equal(await readFile(file, "utf8"), content);
+    assert.deepEqual(await readdir(folder), ["file"]);
+  }
+  await rm(folder, { recursive: true });
+});
+
+test("an outbox opens wherever a crash cut it off", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tallyring-"));
+  const file = join(folder, "outbox");
+  const line = '\n[[1,{"board":"b","member":"ann","add":1}]]';
+  for (let length = 0; length <= line.length; length++) {
+    await writeFile(file, line.slice(0, length) + "\0".repeat(length % 2));
+    const outbox = new FileOutbox(file);
+    assert.equal(await outbox.size(), length === line.length ? 1 : 0);
+    await outbox.close();
+  }
+  await rm(folder, { recursive: true });
 });
