@@ -1,4 +1,4 @@
-"""Client of Tallyring: counters, likes and leaderboards that many regions write."""
+"""Tallyring client: multi-region leaderboards, counters and likes."""
 
 from tallyring.answers import Among, Board, Definition, Page, Rank, RankedEntry, Window, Written
 from tallyring.blocking import Client

@@ -1,4 +1,4 @@
-"""Answers and definitions, with the names and meanings that docs/api.md gives them."""
+"""Response and definition types. Field names match the HTTP API."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ Kind = TypeVar("Kind")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
-    """What became of an entry.
+    """The result of a write.
 
-    score: the member's afterwards, by window.
-    position: a read with `after=` this answer includes the write.
-    region: the URL of the agent that took it, which such a read asks first.
-    queued: no region took it now; it waits in the outbox, and the other fields are empty.
-    duplicate: its key was counted before, at `counted_at`: nothing was counted now.
-    late: windows of its time that are closed. superseded: those in which another entry stands.
+    score: the member's new score, by window ID.
+    position: the write's position, for `after=` on reads.
+    region: URL of the agent that accepted the write. Reads with `after=` try it first.
+    queued: no region accepted the write, so it is in the outbox. The other fields are empty.
+    duplicate: the idempotency key was already counted, at `counted_at`.
+    late: windows that contain the entry's time but are closed.
+    superseded: windows in which another entry wins.
     """
 
     member: str
@@ -36,7 +37,7 @@ class Written:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RankedEntry:
-    """A member with its rank, from 1. `rounded` is the score for people, on boards of counts."""
+    """A member and its 1-based rank. `rounded` is a display form of the score on count boards."""
 
     rank: int
     member: str
@@ -48,13 +49,13 @@ class RankedEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Read:
-    """What reads of a window have in common.
+    """Fields common to all reads of a window.
 
-    window: its id, such as `day:2026-11-30`.
-    total: how many members it has; of `among`, how many of those asked for are on it.
-    as_of: by region, up to when the answer includes what was written there.
-    max_lag_ms: how long ago the oldest of these was.
-    includes_after: false where a read `after` a write did not wait longer, and may lack it.
+    window: the window ID, such as `day:2026-11-30`.
+    total: the number of ranked members; for `among`, of those requested.
+    as_of: per region, the time up to which its writes are included.
+    max_lag_ms: the age of the oldest `as_of` time.
+    includes_after: False if waiting for the `after` write timed out, so it may be missing.
     """
 
     board: str
@@ -82,7 +83,7 @@ class Rank(Read):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page(Read):
-    """Entries, best first: iterate over it. `offset` is how many stand before them."""
+    """An iterable page of entries, best first. `offset` is the number of entries before it."""
 
     entries: Sequence[RankedEntry]
     offset: int = 0
@@ -101,7 +102,7 @@ class Among(Page):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Board:
-    """A board. `definition` has all defaults filled in; `changed`: this call changed it."""
+    """A board and its definition with defaults filled in. `changed`: this call modified it."""
 
     board: str
     definition: Definition
@@ -111,7 +112,7 @@ class Board:
 
 
 class Window(TypedDict, total=False):
-    """A window with settings of its own."""
+    """A window and its settings."""
 
     name: Required[str]
     zone: str

@@ -1,4 +1,4 @@
-"""The client without `async`: the same one, in a thread of its own."""
+"""The synchronous client: an AsyncClient on a background thread."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ def _made_like(
 
 
 class Client:
-    """A client of a ring that blocks: its arguments and methods are those of AsyncClient.
+    """Synchronous client with the same arguments and methods as AsyncClient.
 
-    Any thread may use it, of the process that used it first.
+    It is thread-safe. After a fork, create a new client in each process.
     """
 
     @_made_like(AsyncClient)
@@ -108,12 +108,12 @@ class Client:
 
     @property
     def tally(self) -> Tally:
-        """Sums what is counted very often in memory; the sums are sent once a second."""
+        """Aggregates frequent increments in memory and sends them once per second."""
         self._started()
         return self._client.tally
 
     def close(self) -> None:
-        """See AsyncClient."""
+        """Flush for at most `timeout_s`, then close. See AsyncClient.close."""
         with self._lock:
             if self._thread is not None:
                 self._wait(self._client.close())

@@ -1,4 +1,4 @@
-"""The client for asyncio: writes that count once, and reads, in whichever region answers."""
+"""The asyncio client: idempotent writes and reads, with failover between regions."""
 
 from __future__ import annotations
 
@@ -39,20 +39,23 @@ PAGE = 1_000
 
 
 class AsyncClient:
-    """A client of a ring. Use it with `async with`, or `close` it at the end.
+    """Asyncio client. Use it with `async with`, or call `close` when finished.
+
+    Reads accept `window`, a name (`day` means the current day) or an ID, and default to the
+    board's first window. Pass a write's result as `after` to read your own write.
 
     Args:
-        urls: the agents to call, one or more for each region, the nearest first. The others are
-            called where it fails, until it answers again.
-        token: as the agents' tokens file has it.
-        outbox: a file, of this process alone. Writes that no region takes now wait in it and are
-            sent later, also by the next process. Without it such writes raise an error, and
-            `send_later` keeps entries in memory.
-        on_refused: is called with each entry from the outbox that is refused for good, and why; by
-            default it is logged. A function that is not `async` is called in a thread.
-        timeout_s: how long a call may take, all tries together.
-        after_s: how long a read `after` a write waits for it. Then it answers without, and says so.
-        tls: for a private certificate authority, or a client certificate.
+        urls: agent URLs, nearest first. The client fails over in this order and returns to the
+            first when it recovers.
+        token: a bearer token from the agents' tokens file.
+        outbox: a file, one per process, that queues writes while no region accepts them and
+            survives restarts. Without it such writes raise, and `send_later` queues in memory.
+        on_refused: called with each queued entry that is permanently rejected, and the error.
+            The default logs it. A synchronous function runs in a thread.
+        timeout_s: the deadline for one call, including retries.
+        after_s: how long a rank read waits for its `after` write before returning with
+            `includes_after=False`. Other reads wait for `timeout_s`, then raise TooStale.
+        tls: an SSL context, for a private certificate authority or a client certificate.
     """
 
     def __init__(
@@ -108,11 +111,11 @@ class AsyncClient:
         )
 
     async def like(self, board: str, member: str, actor: str) -> Written:
-        """Have an actor like a member of a `distinct` board, or visit one of a `unique` board."""
+        """Record a like on a `distinct` board, or a visit on a `unique` board."""
         return await self.write(Entry(board, member, actor=actor))
 
     async def unlike(self, board: str, member: str, actor: str) -> Written:
-        """Take a like back."""
+        """Remove a like."""
         return await self.write(Entry(board, member, actor=actor, present=False))
 
     async def count(self, counter: str, amount: int = 1) -> Written:
@@ -120,14 +123,13 @@ class AsyncClient:
         return await self.write(Entry(COUNTERS, counter, add=amount))
 
     async def write(self, entry: Entry) -> Written:
-        """Write an entry that was made before, or whose write failed: `write(*error.entries)`.
+        """Write an entry, or retry a failed write with `write(*error.entries)`.
 
-        While others wait in the outbox's file, one with an actor goes there, too: it might else
-        overtake what the same actor did before.
+        While the outbox is not empty, entries with an actor are queued too, to keep their order.
 
         Raises:
-            Refused: for good.
-            Unreachable, Unavailable: no region took it in time, and there is no outbox.
+            Refused: the entry was permanently rejected.
+            Unreachable, Unavailable: no region accepted it in time, and there is no outbox.
         """
         _require_entries(entry)
         is_definite = True
@@ -146,25 +148,21 @@ class AsyncClient:
             raise
 
     async def send_later(self, *entries: Entry) -> None:
-        """Put entries into the outbox, from which they are sent at once, many in a request.
+        """Queue entries in the outbox. They are sent in batches in the background.
 
         Raises:
-            OutboxFull, TallyringError: none of them was taken.
+            OutboxFull, TallyringError: none of the entries was queued.
         """
         _require_entries(*entries)
         await self._started().put(entries)
 
     @property
     def tally(self) -> Tally:
-        """Sums what is counted very often in memory; the sums are sent once a second."""
+        """Aggregates frequent increments in memory and sends them once per second."""
         self._started()
         return self._tally
 
     # --- reads ----------------------------------------------------------------------------
-    # `window` is a name (`day`: the open one) or an id; by default the board's first one.
-    # `after` is the answer to a write, or its position: the read includes it, unless it does not
-    # arrive within `after_s`, as its region died. Then the answer's `includes_after` is false. What
-    # can't say so asks every region until `timeout_s` is up, and raises TooStale.
 
     async def rank(
         self,
@@ -193,7 +191,7 @@ class AsyncClient:
         offset: int = 0,
         after: Written | str | None = None,
     ) -> Page:
-        """The best `limit` members behind the first `offset`."""
+        """Return the best `limit` members, skipping the first `offset`."""
         query = {"window": window, "limit": limit, "offset": offset}
         return answer(
             Page, await self._read(after, "GET", _path("boards", board, "entries"), query)
@@ -202,7 +200,7 @@ class AsyncClient:
     async def pages(
         self, board: str, *, window: str | None = None, limit: int = PAGE
     ) -> AsyncGenerator[Page]:
-        """All pages of a board, best first. Who stays in place meanwhile is met exactly once."""
+        """Yield all pages, best first. A member whose score does not change appears once."""
         page = await self.top(board, window=window, limit=limit)
         yield page
         while page.next is not None:
@@ -219,7 +217,7 @@ class AsyncClient:
         limit: int = 10,
         after: Written | str | None = None,
     ) -> AsyncGenerator[Page]:
-        """The top, now and whenever it changes. It goes on in another region where one fails."""
+        """Yield the top page now and on every change, failing over between regions."""
         self._started()
         query, path = {"window": window, "limit": limit}, _path("boards", board, "live")
         stream = self._transport.stream(path, query, after, self._after_s)
@@ -235,7 +233,7 @@ class AsyncClient:
         window: str | None = None,
         after: Written | str | None = None,
     ) -> Among:
-        """Up to 5,000 members, ranked among themselves: friends, a clan."""
+        """Rank up to 5,000 members among themselves, such as friends or a clan."""
         path, body = _path("boards", board, "among"), {"members": list(members)}
         return answer(Among, await self._read(after, "POST", path, {"window": window}, body))
 
@@ -247,7 +245,7 @@ class AsyncClient:
     async def likes(
         self, board: str, member: str, *, window: str | None = None
     ) -> AsyncGenerator[str]:
-        """Who likes a member of a `distinct` board, by name. How many: `rank(...).score`."""
+        """Yield the actors who like a member, in name order. `rank(...).score` counts them."""
         query: dict[str, str | int | None] = {"window": window, "limit": PAGE}
         while True:
             page = await self._get(query, "boards", board, "actors", member)
@@ -274,7 +272,7 @@ class AsyncClient:
     # --- boards, and everything else ------------------------------------------------------
 
     async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
-        """Define a board, or change it. The same definition again changes nothing."""
+        """Create a board or replace its definition. Repeating a definition has no effect."""
         windows = [
             {"name": window} if isinstance(window, str) else window
             for window in definition.get("windows", ["all"])
@@ -296,11 +294,11 @@ class AsyncClient:
         repeatable: bool = True,
         wait_max_s: float = inf,
     ) -> Any:
-        """Send any other request of docs/api.md, in the same way; returns the answer's JSON.
+        """Send any API request with retries and failover, and return the response JSON.
 
         Args:
-            repeatable: whether the request may be sent again when its outcome is unknown.
-            wait_max_s: give up where no region can be tried sooner.
+            repeatable: whether it is safe to retry when the outcome is unknown.
+            wait_max_s: fail instead of waiting longer than this between attempts.
         """
         self._started()
         return await self._transport.request(
@@ -310,18 +308,18 @@ class AsyncClient:
     # --- start and end --------------------------------------------------------------------
 
     async def flush(self, timeout_s: float | None = None) -> None:
-        """Wait until everything is sent that was tallied or put into the outbox.
+        """Wait until all tallied and queued entries have been sent.
 
         Raises:
-            TimeoutError: it was not, in this time; by default there is no limit.
+            TimeoutError: `timeout_s` elapsed. By default there is no limit.
         """
         async with asyncio.timeout(timeout_s):
             await self._started().flush(self._tally)
 
     async def close(self) -> None:
-        """Flush for at most `timeout_s`, and end.
+        """Flush for at most `timeout_s`, then close.
 
-        What was not sent stays in the outbox's file; without one it is handed back.
+        Unsent entries stay in the outbox file. Without one, they are passed to `on_refused`.
         """
         try:
             if self._delivery is not None:

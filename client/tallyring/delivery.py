@@ -113,7 +113,7 @@ class Delivery:
             rows = await self._in_thread(self._outbox.after, 0, ENTRIES_MAX)
             rest += [entry for _, entry in rows]
         for entry in rest:
-            await self._hand_back(entry, Unreachable("no region took it before the end"))
+            await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
         await self._in_thread(self._outbox.close)
         self._thread.shutdown()
 
@@ -139,7 +139,7 @@ class Delivery:
                 try:
                     await self.put_tallies(tally)
                 except Exception as error:  # noqa: BLE001 -- the client goes on, whatever it is
-                    _log.warning("tallies wait in memory: %s", error)
+                    _log.warning("cannot queue tallies; keeping them in memory: %s", error)
 
     async def _empty_outbox(self) -> None:
         while True:
@@ -149,7 +149,7 @@ class Delivery:
                 if await self._send_all():
                     self._last_whole = self._passes
             except Exception as error:  # noqa: BLE001 -- the client goes on, whatever it is
-                _log.warning("%s entries wait in the outbox: %r", len(self._outbox), error)
+                _log.warning("delivery failed; %s entries are queued: %r", len(self._outbox), error)
             self._passed.set()  # wakes those that wait now
             self._passed.clear()
             if self._last_whole < self._passes or self._done:
@@ -191,7 +191,9 @@ class Delivery:
         try:
             await self._in_thread(self._outbox.remove, list(self._done))
         except sqlite3.Error as error:
-            _log.warning("%s entries that are done stay in the outbox: %s", len(self._done), error)
+            _log.warning(
+                "cannot remove %s sent entries from the outbox: %s", len(self._done), error
+            )
         else:
             self._done.clear()
             self._note_size()
@@ -205,13 +207,13 @@ class Delivery:
         if isinstance(error, UnknownBoard) and arrives:
             if entry.board != self._unknown_board:
                 self._unknown_board = entry.board
-                _log.warning("entries wait for a minute, as a new board may arrive: %s", error)
+                _log.warning("retrying for one minute in case the board is new: %s", error)
             return False
         return await self._hand_back(entry, error)
 
     async def _hand_back(self, entry: Entry, error: TallyringError) -> bool:
         if self._on_refused is None:
-            _log.error("an entry is given up: %s: %s", error, entry)
+            _log.error("entry dropped: %s: %s", error, entry)
             return True
         try:
             if inspect.iscoroutinefunction(self._on_refused):

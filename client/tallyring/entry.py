@@ -1,4 +1,4 @@
-"""An entry: one write, which carries its time and its key from the moment it is made."""
+"""Entries: writes that keep their timestamp and idempotency key across retries."""
 
 from __future__ import annotations
 
@@ -22,17 +22,21 @@ def _new_key() -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One write to one board. Sent again as it is, to any region, it counts once.
+    """One write to one board.
+
+    Resending the same Entry to any region counts it once, except on `trend` boards, which do not
+    store idempotency keys.
 
     Args:
-        board, member: whose score it changes.
-        add: on `sum`, `mean` and `trend` boards.
-        score: on `best` and `latest` boards.
-        actor: on `distinct` boards (who likes it; `present=False`: no longer) and `unique` ones.
-        data: on `best` and `latest` boards, up to 1 KiB of JSON that is shown with the score.
-        at: when it happened, by default now: a datetime, or ms since 1970.
-        key: names the entry, by default at random. Give your own, such as a match's id, where the
-            same event may reach you twice; then give its `at` as well.
+        board, member: the score to change.
+        add: the amount, on `sum`, `mean` and `trend` boards.
+        score: the result, on `best` and `latest` boards.
+        actor: who likes or visits the member, on `distinct` and `unique` boards.
+        present: False removes the actor's like.
+        data: up to 1 KiB of JSON returned with the score, on `best` and `latest` boards.
+        at: the event time, as a datetime or Unix milliseconds. Defaults to now.
+        key: the idempotency key, random by default. If your service can receive an event twice,
+            pass its ID here and its time as `at`: deduplication needs both.
     """
 
     board: str = field(kw_only=False)
@@ -55,6 +59,6 @@ class Entry:
         object.__setattr__(self, "at", int(at))
 
     def document(self) -> dict[str, Any]:
-        """The entry as JSON has it: of requests, and of the outbox."""
+        """Return the JSON object used in requests and in the outbox."""
         values = {its.name: getattr(self, its.name) for its in fields(self)}
         return {name: value for name, value in values.items() if value is not None}

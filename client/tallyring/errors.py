@@ -1,11 +1,11 @@
-"""Errors: a type for each code of the API, and what another try can change.
+"""Exceptions, with one type per API error code.
 
 TallyringError
-|-- Unreachable      no region answered in time
-|-- OutboxFull       nothing more can wait; the entries were not taken
-`-- Refused          a region answered, and refused
-    |-- NotRanked, UnknownBoard, KeyExpired ...     for good
-    `-- Unavailable                                 for now, or there alone
+|-- Unreachable      no region responded in time
+|-- OutboxFull       the entries were not queued
+`-- Refused          a region rejected the request
+    |-- NotRanked, UnknownBoard, KeyExpired ...     permanent
+    `-- Unavailable                                 temporary, or limited to one region
         `-- Busy, RateLimited, TooStale ...
 """
 
@@ -24,10 +24,10 @@ _FINAL_PROXY_STATUSES = frozenset({400, 401, 403, 407, 414, 431})
 
 
 class TallyringError(Exception):
-    """The root of this package's errors.
+    """Base class of all client errors.
 
-    entries: of a write that failed. Sent again as they are, they count once.
-    definite: nothing was stored; else it may have been.
+    entries: the entries of the failed write. Resend them unchanged to retry safely.
+    definite: True if nothing was stored; False if the outcome is unknown.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -35,11 +35,11 @@ class TallyringError(Exception):
 
 
 class OutboxFull(TallyringError):
-    """Too many entries wait already: these were not taken."""
+    """The outbox or tally is full; the entries were not queued."""
 
 
 class Unreachable(TallyringError):
-    """No region answered in time."""
+    """No region responded in time."""
 
     def __init__(self, text: str, *, definite: bool = False, timed_out: bool = False) -> None:
         super().__init__(text)
@@ -48,12 +48,12 @@ class Unreachable(TallyringError):
 
 
 class Refused(TallyringError):
-    """A region refused the request. Codes that have no type of their own are of this one.
+    """A region rejected the request. Also raised for error codes without a subclass.
 
-    code: stable name of the reason, as docs/errors.md lists them; empty if no agent answered.
-    detail, hint: what is wrong, and what to do next. Their words may change.
-    retry_after_s: when to try again.
-    document: the whole answer.
+    code: the stable error code; empty if the response came from a proxy.
+    detail, hint: the cause and a suggested fix. Their wording may change.
+    retry_after_s: seconds to wait before retrying.
+    document: the complete response body.
     """
 
     _types: ClassVar[dict[str, type[Refused]]] = {}
@@ -75,7 +75,7 @@ class Refused(TallyringError):
 
 
 class Unavailable(Refused):
-    """Refused for now, or by this region alone: nothing is wrong with the request."""
+    """The request is valid and may succeed later or in another region."""
 
 
 def refusal(document: Mapping[str, Any], status: int = 0, retry_after_s: float = 1.0) -> Refused:
@@ -86,7 +86,7 @@ def refusal(document: Mapping[str, Any], status: int = 0, retry_after_s: float =
 
 
 def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | Unreachable:
-    """The error of an answer that is no success."""
+    """Convert an unsuccessful response, from an agent or a proxy, to an exception."""
     try:
         document = json.loads(body)
     except ValueError:
@@ -109,104 +109,104 @@ def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | 
 
 
 class Malformed(Refused):
-    """The request is not what the board or the API takes."""
+    """The request is invalid for this route or board."""
 
 
 class NoKeys(Refused):
-    """The board takes no keys: one with the rule `trend`. The clients leave them out there."""
+    """A `trend` board rejected an idempotency key. The client retries without it."""
 
 
 class Unauthorized(Refused):
-    """No token, or one that the agent does not know."""
+    """The token is missing or unknown."""
 
 
 class Forbidden(Refused):
-    """The token lacks the scope, or the board."""
+    """The token does not grant this scope or board."""
 
 
 class UnknownBoard(Refused):
-    """Never defined, retired, or its definition has not arrived in this region yet."""
+    """The board is undefined, retired or not yet replicated to this region."""
 
 
 class UnknownWindow(Refused):
-    """The board has no such window, or it is kept no longer."""
+    """The window does not exist or has expired."""
 
 
 class NotRanked(Refused):
-    """The member is not on the board, in this window. Often an ordinary answer."""
+    """The member has no score in this window."""
 
 
 class BoardConflict(Refused):
-    """The stored numbers depend on what was to be changed: the board has to be reset for it."""
+    """The change conflicts with the board's stored scores or current definition."""
 
 
 class KeyConflict(Refused):
-    """The key was counted for this member with other content. The first one stands."""
+    """The idempotency key was already used for this member with different parameters."""
 
 
 class KeyExpired(Refused):
-    """Older than the board's `key_retention`: whether it was counted can't be told any more."""
+    """The entry is older than `key_retention`, so a duplicate could not be detected."""
 
 
 class MemberErased(Refused):
-    """The member, or the actor, was erased, and its name is closed for good."""
+    """The member or actor was erased, and its name is permanently blocked."""
 
 
 class TooLarge(Refused):
-    """Over a limit on size or number."""
+    """The request exceeds a size or count limit."""
 
 
 class OutOfRange(Refused):
-    """A score, an amount or a time outside the board's range."""
+    """A score, amount or time is outside the board's range."""
 
 
 class GrowOnly(Refused):
-    """A negative amount on a board that only grows."""
+    """A negative amount was sent to a grow-only board."""
 
 
 class TieBudget(Refused):
-    """The score range leaves no room for times. Narrow it, or choose other ties."""
+    """The score range leaves too few bits to break ties by time. Narrow it or change `ties`."""
 
 
 class WindowClosed(Refused):
-    """No window of the board takes entries of this time any more, or yet."""
+    """No open window contains the entry's time."""
 
 
 class RateLimited(Unavailable):
-    """Over the board's rate for one member."""
+    """The board's per-member rate limit was exceeded."""
 
 
 class Removed(Unavailable):
-    """This agent was removed from the ring; others take the request."""
+    """The agent was removed from the ring."""
 
 
 class Leaving(Unavailable):
-    """This agent is leaving the ring; others take the request."""
+    """The agent is leaving the ring."""
 
 
 class Fork(Unavailable):
-    """This agent is a copy of another one; others take the request."""
+    """The agent is running on a copy of another agent's data."""
 
 
 class Internal(Unavailable):
-    """A fault of the agent; its log says which."""
+    """The agent failed unexpectedly; see its log."""
 
 
 class Busy(Unavailable):
-    """Too much waits there, its disk is full, or it is stopping."""
+    """The agent is overloaded, out of disk space or shutting down."""
 
 
 class NotCounted(Unavailable):
-    """Nothing is wrong with this entry: another one of its batch was refused."""
+    """The entry is valid, but another entry in its batch was rejected."""
 
 
 class TooStale(Unavailable):
-    """The region does not have the write yet that the read is to include."""
+    """The write given as `after` has not reached this region yet."""
 
 
 class Rebuilding(Unavailable):
-    """The region's ranks are being filled."""
+    """The region's ranks are being rebuilt."""
 
 
 class RankStoreDown(Unavailable):
-    """The region's Redis does not answer; writes and counters go on."""
+    """The region's Redis is unreachable. Writes and counter reads still work."""

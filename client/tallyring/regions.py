@@ -83,7 +83,7 @@ class Call:
         self._ranks = ranks
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
-        self._error: TallyringError = Unreachable("every region has failed just now", definite=True)
+        self._error: TallyringError = Unreachable("all regions failed recently", definite=True)
         self._is_definite = True  # no try of it may have been carried out
         self._began = now
         self.region = self._regions[0]

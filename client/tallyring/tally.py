@@ -1,4 +1,4 @@
-"""Tallies: sums in memory of what is counted too often for a request each time."""
+"""In-memory aggregation of events that are too frequent for one request each."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/delivery.ts
 
 
 class Tally:
-    """Sums that the client sends once a second, as one entry for each name.
+    """Aggregates increments and sends them once per second, one entry per member.
 
-    Its methods take microseconds and may be called from any thread. What was not sent yet is lost
-    when the process is killed. At most NAMES_MAX names wait; then OutboxFull is raised.
+    Methods are thread-safe and do no I/O. Unsent increments are lost if the process is killed.
+    Raises OutboxFull beyond NAMES_MAX pending entries.
     """
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class Tally:
         self._noted: dict[tuple[str, str, str | None], int] = {}
 
     def __len__(self) -> int:
-        """How many names wait to be sent."""
+        """Return the number of pending entries."""
         return len(self._noted)
 
     def add(self, board: str, member: str, amount: int = 1) -> None:
@@ -36,15 +36,15 @@ class Tally:
         self._note((COUNTERS, counter, None), amount)
 
     def like(self, board: str, member: str, actor: str) -> None:
-        """Have an actor like a member of a `distinct` board. Of a second the last word is sent."""
+        """Record a like on a `distinct` board. Only the latest pending like or unlike is sent."""
         self._note((board, member, actor), 1)
 
     def unlike(self, board: str, member: str, actor: str) -> None:
-        """Take a like back."""
+        """Remove a like."""
         self._note((board, member, actor), 0)
 
     def take(self) -> list[Entry]:
-        """Take all that was noted, as entries."""
+        """Remove and return all pending entries."""
         with self._lock:
             noted, self._noted = self._noted, {}
         return [
@@ -56,7 +56,7 @@ class Tally:
         ]
 
     def restore(self, entries: Iterable[Entry]) -> None:
-        """Put back what was taken and could not be sent: likes that were noted since then hold."""
+        """Put unsent entries back. Likes and unlikes recorded since `take` win."""
         with self._lock:
             for entry in entries:
                 name = (entry.board, entry.member, entry.actor)
@@ -69,6 +69,6 @@ class Tally:
         amount = index(amount)  # raises here what could not be sent
         with self._lock:
             if name not in self._noted and len(self._noted) >= NAMES_MAX:
-                raise OutboxFull(f"{NAMES_MAX} names are tallied already, and not sent yet")
+                raise OutboxFull(f"tally is full: limit {NAMES_MAX} pending entries")
             before = self._noted.get(name, 0) if name[2] is None else 0
             self._noted[name] = before + amount

@@ -50,9 +50,9 @@ class Transport:
     ) -> None:
         for url in urls:
             if not url.startswith(("http://", "https://")):
-                raise ValueError(f"{url!r} is no URL of an agent, such as http://eu:7401")
+                raise ValueError(f"{url!r} is not an agent URL, such as http://eu:7401")
         if not urls:
-            raise ValueError("the URL of at least one region is needed")
+            raise ValueError("at least one agent URL is required")
         self._regions = [Region(url.rstrip("/")) for url in urls]
         self._timeout_s = timeout_s
         self._http = httpx2.AsyncClient(
@@ -205,7 +205,7 @@ class Transport:
                     async for top in tops:
                         newest = top.id
                         yield top.json(), after is None or including is not None
-                error: TallyringError = Unreachable(f"{region.url} ended the stream")
+                error: TallyringError = Unreachable(f"{region.url} closed the stream")
             except TimeoutError:
                 error = _late()
             except httpx2.RequestError as broken:
@@ -268,12 +268,12 @@ def _sought(after: Written | str | None) -> tuple[str | None, str]:
 
 
 def _late() -> TooStale:
-    return TooStale({"code": "too_stale", "detail": "the write has not arrived in time"}, 503, 1.0)
+    return TooStale({"code": "too_stale", "detail": "timed out waiting for the write"}, 503, 1.0)
 
 
 def _unreachable(region: Region, error: Exception) -> Unreachable:
     return Unreachable(
-        f"{region.url} did not answer: {str(error) or type(error).__name__}",
+        f"{region.url} did not respond: {str(error) or type(error).__name__}",
         definite=isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout),
         timed_out=isinstance(error, httpx2.TimeoutException),  # not where the call's time was up
     )

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -6,21 +6,21 @@
 import { type Entry, Refused, TallyringError } from "./errors.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
-/** Is called with each waiting entry that is refused for good, and why. */
+/** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
-/** Entries that wait to be sent, oldest first. `FileOutbox` is one; a database makes another. */
+/** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
-    /** How many entries wait. */
+    /** The number of queued entries. */
     size(): Promise<number>;
-    /** Add entries at the end, all or none. They are kept once this resolves. */
+    /** Append entries atomically. They must be durable when this resolves. */
     put(entries: Entry[]): Promise<void>;
-    /** The next entries behind a number, at most `limit`, with theirs. Numbers grow, from 1. */
+    /** Up to `limit` entries after sequence number `number`. Numbers increase from 1. */
     after(number: number, limit: number): Promise<[number, Entry][]>;
-    /** Remove entries that were counted, or handed back. */
+    /** Remove entries that were accepted or passed to `onRefused`. */
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
 }
-/** An outbox that ends with the process. */
+/** An in-memory outbox. */
 export declare class MemoryOutbox implements Outbox {
     protected waiting: Map<number, {
         member: string;
@@ -42,25 +42,28 @@ export declare class MemoryOutbox implements Outbox {
 }
 /** An entry with its time and a key of its own, which it keeps however often it is sent. */
 export declare function made(given: Entry): Entry;
-/** Sums that are sent once a second, as one entry for each name. A killed process loses them. */
+/**
+ * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
+ * lost if the process is killed.
+ */
 export declare class Tally {
     #private;
     readonly began: () => void;
     /** `began` is called when the first name waits. */
     constructor(began: () => void);
-    /** How many names wait to be sent. */
+    /** The number of pending entries. */
     get size(): number;
     /** Add to a member's score on a `sum` or `trend` board. */
     add(board: string, member: string, amount?: number): void;
     /** Add to a counter. */
     count(counter: string, amount?: number): void;
-    /** Have an actor like a member of a `distinct` board. Of a second the last word is sent. */
+    /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
     like(board: string, member: string, actor: string): void;
-    /** Take a like back. */
+    /** Remove a like. */
     unlike(board: string, member: string, actor: string): void;
-    /** Take all that was noted, as entries. */
+    /** Remove and return all pending entries. */
     take(): Entry[];
-    /** Put back what was taken and could not be sent: likes that were noted since then hold. */
+    /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
     restore(entries: Entry[]): void;
 }
 /**

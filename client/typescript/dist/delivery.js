@@ -1,4 +1,4 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -10,7 +10,7 @@ const BATCH = 1_000;
 const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // after a refusal that passes
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
-/** An outbox that ends with the process. */
+/** An in-memory outbox. */
 export class MemoryOutbox {
     waiting = new Map();
     newest = 0;
@@ -41,11 +41,12 @@ export class MemoryOutbox {
 export function made(given) {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     const key = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-    if (given.key !== undefined && given.at === undefined)
-        throw new TypeError("at: missing; with a `key` of its own an entry has its event's time");
     return { ...given, at: given.at ?? Date.now(), key: given.key ?? key };
 }
-/** Sums that are sent once a second, as one entry for each name. A killed process loses them. */
+/**
+ * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
+ * lost if the process is killed.
+ */
 export class Tally {
     began;
     #noted = new Map();
@@ -53,7 +54,7 @@ export class Tally {
     constructor(began) {
         this.began = began;
     }
-    /** How many names wait to be sent. */
+    /** The number of pending entries. */
     get size() {
         return this.#noted.size;
     }
@@ -65,21 +66,21 @@ export class Tally {
     count(counter, amount = 1) {
         this.add("counters", counter, amount);
     }
-    /** Have an actor like a member of a `distinct` board. Of a second the last word is sent. */
+    /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
     like(board, member, actor) {
         this.#note({ board, member, actor, present: true });
     }
-    /** Take a like back. */
+    /** Remove a like. */
     unlike(board, member, actor) {
         this.#note({ board, member, actor, present: false });
     }
-    /** Take all that was noted, as entries. */
+    /** Remove and return all pending entries. */
     take() {
         const noted = [...this.#noted.values()];
         this.#noted.clear();
         return noted.filter((its) => its.add !== 0).map(made);
     }
-    /** Put back what was taken and could not be sent: likes that were noted since then hold. */
+    /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
     restore(entries) {
         for (const { board, member, add, actor, present } of entries) {
             if (add != null)
@@ -92,7 +93,7 @@ export class Tally {
         const name = nameOf(entry);
         const before = this.#noted.get(name);
         if (!before && this.size >= most)
-            throw new OutboxFull(`${NAMES_MAX} names are tallied already, and not sent yet`);
+            throw new OutboxFull(`tally is full: limit ${NAMES_MAX} pending entries`);
         if (entry.add != null)
             entry.add += before?.add ?? 0;
         this.#noted.set(name, entry);
@@ -148,12 +149,12 @@ export class Delivery {
         const entries = JSON.parse(JSON.stringify(given)); // throws what can't be sent
         const size = await this.outbox.size();
         if (size + entries.length > ENTRIES_MAX)
-            throw new OutboxFull(`${size} entries wait already, at most ${ENTRIES_MAX} may`);
+            throw new OutboxFull(`outbox is full: ${size} entries, limit ${ENTRIES_MAX}`);
         if (entries.length)
             await this.outbox.put(entries).catch((cause) => {
                 if (cause instanceof TallyringError)
                     throw cause;
-                throw new TallyringError(`the outbox can't be written: ${cause}`, { cause });
+                throw new TallyringError(`the outbox cannot be written: ${cause}`, { cause });
             });
         this.start();
     }
@@ -167,7 +168,7 @@ export class Delivery {
         await this.#putTallies();
         let timer;
         const late = new Promise((_, fail) => {
-            const error = new TallyringError(`not everything was sent within ${timeoutMs} ms`);
+            const error = new TallyringError(`flush timed out after ${timeoutMs} ms`);
             if (timeoutMs < Infinity)
                 timer = setTimeout(() => fail(error), timeoutMs);
         });
@@ -187,14 +188,14 @@ export class Delivery {
         if (!keeps)
             rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
         for (const entry of rest)
-            await this.#handBack(entry, new Unreachable("no region took it before the end"));
+            await this.#handBack(entry, new Unreachable("client closed before the entry was sent"));
         await this.outbox.close();
     }
     #tallyLater() {
         if (this.closed)
             return;
         this.#timer = setTimeout(() => {
-            this.#putTallies().catch((error) => console.warn(`tallies wait in memory: ${error}`));
+            this.#putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
         }, TALLY_MS);
     }
     /** Move the tallies into the outbox; they stay where they are while that is full. */
@@ -215,7 +216,7 @@ export class Delivery {
             const flushes = this.#flushes.splice(0);
             const done = await this.#sendAll().catch((error) => {
                 if (!this.closed)
-                    console.warn(`entries wait in the outbox: ${error}`);
+                    console.warn(`delivery failed; entries stay queued: ${error}`);
                 return false;
             });
             if (done)
@@ -280,7 +281,7 @@ export class Delivery {
         }
         catch (error) {
             if (!this.closed)
-                console.warn(`entries that are done stay in the outbox: ${error}`);
+                console.warn(`cannot remove sent entries from the outbox: ${error}`);
         }
     }
     /** Whether an entry was refused for good, and its caller knows. */
@@ -296,7 +297,7 @@ export class Delivery {
             return true;
         }
         catch (failure) {
-            console.error("onRefused failed, and is called again:", failure);
+            console.error("onRefused failed and will be retried:", failure);
             return false;
         }
     }

@@ -1,19 +1,19 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
-/** Errors, and which of them another try can change. */
+// Made by `make typescript` from c2801bd7c74ca1c3
+/** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];
 export type Entry = Schemas["BoardEntry"];
-/** `entry` is that of a write which failed: given to `write` again, it counts once. */
+/** Base class of client errors. After a failed write, pass `entry` to `write` to retry safely. */
 export declare class TallyringError extends Error {
     entry?: Entry;
 }
-/** No region answered in time. */
+/** No region responded in time. */
 export declare class Unreachable extends TallyringError {
 }
-/** Too many entries wait already: these were not taken. */
+/** The outbox or tally is full; the entries were not queued. */
 export declare class OutboxFull extends TallyringError {
 }
-/** A region refused the request; `code` says why, as docs/errors.md lists them. */
+/** A region rejected the request. `code` is the stable error code, or empty for a proxy. */
 export declare class Refused extends TallyringError {
     readonly problem: Partial<Schemas["Problem"]>;
     readonly status: number;
@@ -21,6 +21,6 @@ export declare class Refused extends TallyringError {
     readonly code: string;
     constructor(problem: Partial<Schemas["Problem"]>, status: number, retryAfterMs: number);
 }
-/** Whether a later try, or another region, may do. */
+/** Whether the request may succeed later or in another region. */
 export declare function passes(error: unknown): boolean;
 export {};

@@ -1,14 +1,11 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
-/**
- * Each line is what one call has put, `[[number, entry], ...]`, or removed, `[number, ...]`. A line
- * that was cut off by a crash or a full disk is skipped: its call did not resolve.
- */
+/** A durable outbox in an append-only file. */
 export declare class FileOutbox extends MemoryOutbox {
     #private;
     readonly path: string;
-    /** `path` is of this client alone. */
+    /** Each client needs its own `path`. */
     constructor(path: string);
     size(): Promise<number>;
     after(number: number, limit: number): Promise<[number, Entry][]>;

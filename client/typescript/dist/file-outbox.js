@@ -1,6 +1,6 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 /// <reference types="node" />
-/** An outbox in a file, for Node. What it has taken outlives the process; the next one sends it. */
+/** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";
 import { utimes, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
@@ -11,10 +11,19 @@ const BEAT_MS = 1_000; // between two signs of life in the lock
 const DEAD_MS = 5_000; // without one: then the file is free
 const LOOK_MS = 100; // between two looks at the lock
 const SETTLE_MS = 1_000; // in which all that found it free have written to the lock
+const PUT_LINE = /^\[\[\d+,\{.*"member":/s;
+const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 /**
- * Each line is what one call has put, `[[number, entry], ...]`, or removed, `[number, ...]`. A line
- * that was cut off by a crash or a full disk is skipped: its call did not resolve.
+ * The format has no header. Each line is one call: a put, `[[number, entry], ...]`, or a removal,
+ * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
+ * Appends start with a newline, so the first line is either empty or a complete put.
  */
+function isOutbox(lines) {
+    if (PUT_LINE.test(lines.find(Boolean) ?? ""))
+        return true;
+    return !lines[0] && lines.every((line) => REMOVAL_OR_TORN_LINE.test(line));
+}
+/** A durable outbox in an append-only file. */
 export class FileOutbox extends MemoryOutbox {
     path;
     #id = crypto.randomUUID();
@@ -24,7 +33,7 @@ export class FileOutbox extends MemoryOutbox {
     #opened;
     #lines = 0;
     #last = Promise.resolve(); // one call writes at a time
-    /** `path` is of this client alone. */
+    /** Each client needs its own `path`. */
     constructor(path) {
         super();
         this.path = path;
@@ -69,15 +78,24 @@ export class FileOutbox extends MemoryOutbox {
         this.#last = result.catch(() => { });
         return result;
     }
-    async #open() {
-        if (!this.#beat)
-            await this.#own();
+    /** Read the file's lines. Throws if this class did not write it. */
+    async #readLines() {
         const text = await readFile(this.path, "utf8").catch((error) => {
             if (error.code !== "ENOENT")
                 throw error;
             return "";
         });
-        for (const line of text.split("\n")) {
+        const lines = text.replaceAll("\0", "").split("\n"); // a power loss can leave zeros
+        if (!isOutbox(lines))
+            throw new TallyringError(`${this.path} is not an outbox of the TypeScript client and was left unchanged`);
+        return lines;
+    }
+    async #open() {
+        if (!this.#beat) {
+            await this.#readLines(); // never touch the lock file of another program
+            await this.#own();
+        }
+        for (const line of await this.#readLines()) {
             let parts = [];
             try {
                 parts = JSON.parse(line);

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 /**
- * Client of Tallyring for Node and browsers: the names, keys and tries of the Python client.
- * Answers are those of docs/api.md, as the agents' own OpenAPI document types them (api.d.ts).
+ * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
+ * Response types are generated from the OpenAPI document (api.d.ts).
  */
 import type { components } from "../api.js";
 import type { OnRefused, Outbox, Tally } from "./delivery.js";
@@ -10,15 +10,15 @@ export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 type Schemas = components["schemas"];
 /**
- * `queued`: no region took it now. It waits in the outbox; there is no score and no position.
- * `region`: the URL of the agent that took it, which a read `after` it asks first.
+ * The result of a write. If `queued`, it is in the outbox and has no score or position yet.
+ * `region` is the URL of the agent that accepted it; reads with `after` try it first.
  */
 export type Written = Schemas["EntryAnswer"] & {
     position?: string;
     region?: string;
     queued?: boolean;
 };
-/** `includes_after` is false where a read `after` a write did not wait longer, and may lack it. */
+/** `includes_after` is false if waiting for the `after` write timed out. */
 type Read = {
     includes_after: boolean;
 };
@@ -29,7 +29,7 @@ export type Board = Schemas["BoardAnswer"];
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
     windows?: (string | Schemas["WindowSpec"])[];
 };
-/** What a read may be given. `after` is the answer to a write, which the read then includes. */
+/** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = {
     window?: string;
     after?: Pick<Written, "position" | "region"> | string;
@@ -39,25 +39,25 @@ type Options = {
     body?: unknown;
     query?: Query;
     repeatable?: boolean;
-    /** Give up where no region can be tried sooner. */
+    /** Fail instead of waiting longer than this between attempts. */
     waitMaxMs?: number;
     timeoutMs?: number;
 };
-/** What a client may be given. */
+/** Client options. */
 export type Settings = {
     token?: string;
-    /** How long a call may take, all tries together. */
+    /** The deadline for one call, including retries. */
     timeoutMs?: number;
-    /** How long a read `after` a write waits for it. Then it answers without, and says so. */
+    /** How long a rank read waits for its `after` write; see `includes_after`. */
     afterMs?: number;
-    /** Keeps writes that no region takes now; they are sent later. Without it such writes throw. */
+    /** Queues writes while no region accepts them. Without it such writes throw. */
     outbox?: Outbox;
     /** By default the entry is logged. */
     onRefused?: OnRefused;
 };
 /**
- * A client of a ring. `urls` are the agents to call, the nearest region first; the others are
- * called where it fails, until it answers again.
+ * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
+ * returns to the first when it recovers.
  */
 export declare class Client {
     #private;
@@ -66,42 +66,43 @@ export declare class Client {
     add(board: string, member: string, amount?: number, given?: Partial<Entry>): Promise<Written>;
     /** Report a member's result on a `best` or `latest` board. */
     score(board: string, member: string, score: number, given?: Partial<Entry>): Promise<Written>;
-    /** Have an actor like a member of a `distinct` board, or visit one of a `unique` board. */
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
     like(board: string, member: string, actor: string): Promise<Written>;
-    /** Take a like back. */
+    /** Remove a like. */
     unlike(board: string, member: string, actor: string): Promise<Written>;
     /** Add to a counter. */
     count(counter: string, amount?: number): Promise<Written>;
     /**
-     * Write an entry, with its time and a key of its own from before the first try. While others wait
-     * in `outbox`, one with an actor goes there, too: it might else overtake what the same actor did.
+     * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+     * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
+     * are queued, to keep their order.
      */
     write(given: Entry): Promise<Written>;
-    /** Put entries into the outbox, from which they are sent at once, many in a request. */
+    /** Queue entries in the outbox. They are sent in batches in the background. */
     sendLater(...entries: Entry[]): Promise<void>;
-    /** Sums what is counted very often in memory; the sums are sent once a second. */
+    /** Aggregates frequent increments in memory and sends them once per second. */
     get tally(): Tally;
-    /** Wait until everything is sent that was tallied or put into the outbox. */
+    /** Wait until all tallied and queued entries have been sent. */
     flush(timeoutMs?: number): Promise<void>;
     /**
-     * Flush for at most `timeoutMs`, and end. What was not sent stays in `outbox`; without one it is
-     * handed to `onRefused`.
+     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+     * are passed to `onRefused`.
      */
     close(): Promise<void>;
     /** A member's rank, with `around` neighbors on each side. */
     rank(board: string, member: string, given?: Reading & {
         around?: number;
     }): Promise<Rank>;
-    /** The best `limit` members behind the first `offset`. */
+    /** The best `limit` members, skipping the first `offset`. */
     top(board: string, given?: Reading & {
         limit?: number;
         offset?: number;
     }): Promise<Page>;
-    /** All pages of a board, best first. Who stays in place meanwhile is met exactly once. */
+    /** Yield all pages, best first. A member whose score does not change appears once. */
     pages(board: string, given?: Reading & {
         limit?: number;
     }): AsyncGenerator<Page>;
-    /** The top, now and whenever it changes. It goes on in another region where one fails. */
+    /** Yield the top page now and on every change, failing over between regions. */
     live(board: string, given?: Reading & {
         limit?: number;
     }): AsyncGenerator<Page>;
@@ -109,17 +110,17 @@ export declare class Client {
     among(board: string, members: string[], given?: Reading): Promise<Among>;
     /** A counter's value; 0 if it was never written. */
     counter(name: string, given?: Pick<Reading, "after">): Promise<number>;
-    /** Who likes a member of a `distinct` board, by name. How many: `rank(...)`. */
+    /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
     likes(board: string, member: string, given?: Reading): AsyncGenerator<string>;
     /** Whether an actor likes a member. */
     isLiked(board: string, member: string, actor: string, given?: Reading): Promise<boolean>;
-    /** Define a board, or change it. The same definition again changes nothing. */
+    /** Create a board or replace its definition. Repeating a definition has no effect. */
     define(board: string, definition: Definition): Promise<Board>;
     /** A board with its definition. */
     board(board: string): Promise<Board>;
     /**
-     * Send any other request of docs/api.md, in the same way; returns the answer's JSON.
-     * `repeatable: false` is for what must not be carried out twice.
+     * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+     * false` if it is unsafe to retry when the outcome is unknown.
      */
     request(method: string, where: string, options?: Options): Promise<any>;
 }

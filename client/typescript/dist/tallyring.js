@@ -1,6 +1,7 @@
-// Made by `make typescript` from 71f294f5b10dc4ff
+// Made by `make typescript` from c2801bd7c74ca1c3
 import { Delivery, MemoryOutbox, made } from "./delivery.js";
 import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import { errorOf, send } from "./http.js";
 export { OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 const ANSWER_MS = 5_000; // of one try
 const SILENCE_MS = 40_000; // of a live stream, which says something every 15 s
@@ -37,7 +38,7 @@ class Call {
     waitMaxMs;
     ranks;
     #began = nowMs();
-    #error = new Unreachable("every region has failed just now");
+    #error = new Unreachable("all regions failed recently");
     #refusedUntil = new Map();
     #worse = []; // could not read what another one may
     #isDefinite = true; // no try of it may have been carried out
@@ -142,8 +143,8 @@ class Call {
     }
 }
 /**
- * A client of a ring. `urls` are the agents to call, the nearest region first; the others are
- * called where it fails, until it answers again.
+ * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
+ * returns to the first when it recovers.
  */
 export class Client {
     #regions;
@@ -156,13 +157,13 @@ export class Client {
     constructor(urls, { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log } = {}) {
         this.#regions = [urls].flat().map((url) => new Region(url.replace(/\/$/, "")));
         if (!this.#regions.length)
-            throw new TypeError("the URL of at least one region is needed");
+            throw new TypeError("at least one agent URL is required");
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
         this.#timeoutMs = timeoutMs;
         this.#afterMs = afterMs;
         this.#keeps = outbox !== undefined;
-        const send = (entries) => this.#writeAll(entries);
-        this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+        const writeAll = (entries) => this.#writeAll(entries);
+        this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), writeAll, onRefused);
         if (outbox)
             void this.#delivery.start(); // an earlier process may have left entries
     }
@@ -174,11 +175,11 @@ export class Client {
     score(board, member, score, given = {}) {
         return this.write({ board, member, score, ...given });
     }
-    /** Have an actor like a member of a `distinct` board, or visit one of a `unique` board. */
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
     like(board, member, actor) {
         return this.write({ board, member, actor });
     }
-    /** Take a like back. */
+    /** Remove a like. */
     unlike(board, member, actor) {
         return this.write({ board, member, actor, present: false });
     }
@@ -187,8 +188,9 @@ export class Client {
         return this.add("counters", counter, amount);
     }
     /**
-     * Write an entry, with its time and a key of its own from before the first try. While others wait
-     * in `outbox`, one with an actor goes there, too: it might else overtake what the same actor did.
+     * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+     * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
+     * are queued, to keep their order.
      */
     async write(given) {
         const entry = made(given);
@@ -214,21 +216,21 @@ export class Client {
             throw error;
         }
     }
-    /** Put entries into the outbox, from which they are sent at once, many in a request. */
+    /** Queue entries in the outbox. They are sent in batches in the background. */
     async sendLater(...entries) {
         await this.#started().put(entries.map(made));
     }
-    /** Sums what is counted very often in memory; the sums are sent once a second. */
+    /** Aggregates frequent increments in memory and sends them once per second. */
     get tally() {
         return this.#started().tally;
     }
-    /** Wait until everything is sent that was tallied or put into the outbox. */
+    /** Wait until all tallied and queued entries have been sent. */
     flush(timeoutMs = Infinity) {
         return this.#delivery.flush(timeoutMs);
     }
     /**
-     * Flush for at most `timeoutMs`, and end. What was not sent stays in `outbox`; without one it is
-     * handed to `onRefused`.
+     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+     * are passed to `onRefused`.
      */
     async close() {
         await this.flush(this.#timeoutMs).catch(() => { });
@@ -245,12 +247,12 @@ export class Client {
         const query = { window: given.window, neighbors: given.around };
         return this.#read(given, "GET", path("boards", board, "entries", member), { query });
     }
-    /** The best `limit` members behind the first `offset`. */
+    /** The best `limit` members, skipping the first `offset`. */
     top(board, given = {}) {
         const query = { window: given.window, limit: given.limit ?? 10, offset: given.offset };
         return this.#read(given, "GET", path("boards", board, "entries"), { query });
     }
-    /** All pages of a board, best first. Who stays in place meanwhile is met exactly once. */
+    /** Yield all pages, best first. A member whose score does not change appears once. */
     async *pages(board, given = {}) {
         const limit = given.limit ?? PAGE;
         let page = await this.top(board, { ...given, limit });
@@ -261,7 +263,7 @@ export class Client {
             yield page;
         }
     }
-    /** The top, now and whenever it changes. It goes on in another region where one fails. */
+    /** Yield the top page now and on every change, failing over between regions. */
     async *live(board, given = {}) {
         const { position, region: first } = sought(given.after);
         const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
@@ -279,7 +281,7 @@ export class Client {
                 timer = setTimeout(() => silence.abort(), Math.min(ms, SILENCE_MS));
             };
             waitAtMost(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
-            let failure = new Unreachable(`${region.url} ended the stream`);
+            let failure = new Unreachable(`${region.url} closed the stream`);
             let lacks = after === undefined ? undefined : late(); // why it is left where it is silent
             try {
                 const query = { window: given.window, limit: given.limit ?? 10, after };
@@ -332,7 +334,7 @@ export class Client {
     async counter(name, given = {}) {
         return (await this.#read(given, "GET", path("counters", name), {}, false)).value;
     }
-    /** Who likes a member of a `distinct` board, by name. How many: `rank(...)`. */
+    /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
     async *likes(board, member, given = {}) {
         const where = path("boards", board, "actors", member);
         let query = { window: given.window, limit: PAGE };
@@ -352,7 +354,7 @@ export class Client {
         const options = { query: { window: given.window } };
         return (await this.#read(given, "GET", where, options, false)).present;
     }
-    /** Define a board, or change it. The same definition again changes nothing. */
+    /** Create a board or replace its definition. Repeating a definition has no effect. */
     define(board, definition) {
         const windows = definition.windows?.map((its) => typeof its === "string" ? { name: its } : its);
         return this.request("PUT", path("boards", board), { body: { ...definition, windows } });
@@ -362,8 +364,8 @@ export class Client {
         return this.request("GET", path("boards", board));
     }
     /**
-     * Send any other request of docs/api.md, in the same way; returns the answer's JSON.
-     * `repeatable: false` is for what must not be carried out twice.
+     * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+     * false` if it is unsafe to retry when the outcome is unknown.
      */
     request(method, where, options = {}) {
         const endsAt = nowMs() + (options.timeoutMs ?? this.#timeoutMs);
@@ -385,7 +387,7 @@ export class Client {
             try {
                 const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
                 const url = region.url + where + search(options.query ?? {});
-                const response = await fetch(url, { method, headers, body, signal });
+                const response = await send(url, { method, headers, body, signal });
                 if (response.ok) {
                     const answer = await response.json();
                     call.succeeded(region);
@@ -512,32 +514,14 @@ function sought(after = {}) {
     return typeof after === "object" ? after : { position: after };
 }
 function log(entry, error) {
-    console.error(`an entry is given up: ${error}`, entry);
+    console.error(`entry dropped: ${error}`, entry);
 }
 function late() {
-    const problem = { code: "too_stale", detail: "the write has not arrived in time" };
+    const problem = { code: "too_stale", detail: "timed out waiting for the write" };
     return new Refused(problem, 503, 1_000);
 }
 function unreachable(region, cause) {
-    return new Unreachable(`${region.url} did not answer: ${cause}`, { cause });
-}
-/** The error of an answer that is no success; where a proxy answered it has no code. */
-async function errorOf(response) {
-    const text = await response.text();
-    const { status, headers } = response;
-    try {
-        const problem = JSON.parse(text);
-        const afterS = Number(headers.get("Retry-After")) || 1; // a proxy may give a date
-        if (problem.code)
-            return new Refused(problem, status, 1_000 * afterS);
-    }
-    catch { } // a page
-    const detail = `no agent answered, but a ${status}: ${text.slice(0, 200)}`;
-    if (status >= 500)
-        return new Unreachable(detail);
-    // A proxy takes less than an agent does: smaller requests get through.
-    const problem = status === 413 ? { detail, code: "too_large" } : { detail };
-    return new Refused(problem, status, 1_000);
+    return new Unreachable(`${region.url} did not respond: ${cause}`, { cause });
 }
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */
 async function* events(body) {

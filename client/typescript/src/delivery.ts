@@ -11,23 +11,23 @@ const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // after a refusal that passes
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
 
-/** Is called with each waiting entry that is refused for good, and why. */
+/** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
 
-/** Entries that wait to be sent, oldest first. `FileOutbox` is one; a database makes another. */
+/** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
-  /** How many entries wait. */
+  /** The number of queued entries. */
   size(): Promise<number>;
-  /** Add entries at the end, all or none. They are kept once this resolves. */
+  /** Append entries atomically. They must be durable when this resolves. */
   put(entries: Entry[]): Promise<void>;
-  /** The next entries behind a number, at most `limit`, with theirs. Numbers grow, from 1. */
+  /** Up to `limit` entries after sequence number `number`. Numbers increase from 1. */
   after(number: number, limit: number): Promise<[number, Entry][]>;
-  /** Remove entries that were counted, or handed back. */
+  /** Remove entries that were accepted or passed to `onRefused`. */
   remove(numbers: number[]): Promise<void>;
   close(): Promise<void>;
 }
 
-/** An outbox that ends with the process. */
+/** An in-memory outbox. */
 export class MemoryOutbox implements Outbox {
   protected waiting = new Map<number, Entry>();
   protected newest = 0;
@@ -63,14 +63,17 @@ export function made(given: Entry): Entry {
   return { ...given, at: given.at ?? Date.now(), key: given.key ?? key };
 }
 
-/** Sums that are sent once a second, as one entry for each name. A killed process loses them. */
+/**
+ * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
+ * lost if the process is killed.
+ */
 export class Tally {
   #noted = new Map<string, Entry>();
 
   /** `began` is called when the first name waits. */
   constructor(readonly began: () => void) {}
 
-  /** How many names wait to be sent. */
+  /** The number of pending entries. */
   get size(): number {
     return this.#noted.size;
   }
@@ -85,24 +88,24 @@ export class Tally {
     this.add("counters", counter, amount);
   }
 
-  /** Have an actor like a member of a `distinct` board. Of a second the last word is sent. */
+  /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
   like(board: string, member: string, actor: string): void {
     this.#note({ board, member, actor, present: true });
   }
 
-  /** Take a like back. */
+  /** Remove a like. */
   unlike(board: string, member: string, actor: string): void {
     this.#note({ board, member, actor, present: false });
   }
 
-  /** Take all that was noted, as entries. */
+  /** Remove and return all pending entries. */
   take(): Entry[] {
     const noted = [...this.#noted.values()];
     this.#noted.clear();
     return noted.filter((its) => its.add !== 0).map(made);
   }
 
-  /** Put back what was taken and could not be sent: likes that were noted since then hold. */
+  /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
   restore(entries: Entry[]): void {
     for (const { board, member, add, actor, present } of entries) {
       if (add != null) this.#note({ board, member, add }, Infinity);
@@ -115,7 +118,7 @@ export class Tally {
     const name = nameOf(entry);
     const before = this.#noted.get(name);
     if (!before && this.size >= most)
-      throw new OutboxFull(`${NAMES_MAX} names are tallied already, and not sent yet`);
+      throw new OutboxFull(`tally is full: limit ${NAMES_MAX} pending entries`);
     if (entry.add != null) entry.add += before?.add ?? 0;
     this.#noted.set(name, entry);
     if (!before && this.size === 1) this.began();
@@ -171,11 +174,11 @@ export class Delivery {
     const entries: Entry[] = JSON.parse(JSON.stringify(given)); // throws what can't be sent
     const size = await this.outbox.size();
     if (size + entries.length > ENTRIES_MAX)
-      throw new OutboxFull(`${size} entries wait already, at most ${ENTRIES_MAX} may`);
+      throw new OutboxFull(`outbox is full: ${size} entries, limit ${ENTRIES_MAX}`);
     if (entries.length)
       await this.outbox.put(entries).catch((cause) => {
         if (cause instanceof TallyringError) throw cause;
-        throw new TallyringError(`the outbox can't be written: ${cause}`, { cause });
+        throw new TallyringError(`the outbox cannot be written: ${cause}`, { cause });
       });
     this.start();
   }
@@ -191,7 +194,7 @@ export class Delivery {
     await this.#putTallies();
     let timer: ReturnType<typeof setTimeout> | undefined;
     const late = new Promise<never>((_, fail) => {
-      const error = new TallyringError(`not everything was sent within ${timeoutMs} ms`);
+      const error = new TallyringError(`flush timed out after ${timeoutMs} ms`);
       if (timeoutMs < Infinity) timer = setTimeout(() => fail(error), timeoutMs);
     });
     const sent = new Promise<void>((done) => this.#flushes.push(done));
@@ -208,14 +211,14 @@ export class Delivery {
     const rest = this.tally.take();
     if (!keeps) rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
     for (const entry of rest)
-      await this.#handBack(entry, new Unreachable("no region took it before the end"));
+      await this.#handBack(entry, new Unreachable("client closed before the entry was sent"));
     await this.outbox.close();
   }
 
   #tallyLater(): void {
     if (this.closed) return;
     this.#timer = setTimeout(() => {
-      this.#putTallies().catch((error) => console.warn(`tallies wait in memory: ${error}`));
+      this.#putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
     }, TALLY_MS);
   }
 
@@ -236,7 +239,7 @@ export class Delivery {
       this.#wanted = false;
       const flushes = this.#flushes.splice(0);
       const done = await this.#sendAll().catch((error) => {
-        if (!this.closed) console.warn(`entries wait in the outbox: ${error}`);
+        if (!this.closed) console.warn(`delivery failed; entries stay queued: ${error}`);
         return false;
       });
       if (done) for (const sent of flushes) sent();
@@ -290,7 +293,7 @@ export class Delivery {
       await this.outbox.remove([...this.#done]);
       this.#done.clear();
     } catch (error) {
-      if (!this.closed) console.warn(`entries that are done stay in the outbox: ${error}`);
+      if (!this.closed) console.warn(`cannot remove sent entries from the outbox: ${error}`);
     }
   }
 
@@ -306,7 +309,7 @@ export class Delivery {
       await this.onRefused(entry, error);
       return true;
     } catch (failure) {
-      console.error("onRefused failed, and is called again:", failure);
+      console.error("onRefused failed and will be retried:", failure);
       return false;
     }
   }

@@ -1,4 +1,4 @@
-/** Errors, and which of them another try can change. */
+/** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 
 type Schemas = components["schemas"];
@@ -15,18 +15,18 @@ const PASSING = new Set([
 /** These blame the request or its credentials. After any other proxy status, try another region. */
 const FINAL_PROXY_STATUSES = [400, 401, 403, 407, 414, 431];
 
-/** `entry` is that of a write which failed: given to `write` again, it counts once. */
+/** Base class of client errors. After a failed write, pass `entry` to `write` to retry safely. */
 export class TallyringError extends Error {
   entry?: Entry;
 }
 
-/** No region answered in time. */
+/** No region responded in time. */
 export class Unreachable extends TallyringError {}
 
-/** Too many entries wait already: these were not taken. */
+/** The outbox or tally is full; the entries were not queued. */
 export class OutboxFull extends TallyringError {}
 
-/** A region refused the request; `code` says why, as docs/errors.md lists them. */
+/** A region rejected the request. `code` is the stable error code, or empty for a proxy. */
 export class Refused extends TallyringError {
   readonly code: string;
 
@@ -35,12 +35,12 @@ export class Refused extends TallyringError {
     readonly status: number,
     readonly retryAfterMs: number,
   ) {
-    super(`${problem.code ?? status}: ${problem.detail ?? "no agent answered"}`);
+    super(`${problem.code ?? status}: ${problem.detail ?? "request rejected"}`);
     this.code = problem.code ?? "";
   }
 }
 
-/** Whether a later try, or another region, may do. */
+/** Whether the request may succeed later or in another region. */
 export function passes(error: unknown): boolean {
   if (!(error instanceof Refused)) return error instanceof Unreachable;
   if (!error.code) return !FINAL_PROXY_STATUSES.includes(error.status);

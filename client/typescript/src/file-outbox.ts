@@ -1,5 +1,5 @@
 /// <reference types="node" />
-/** An outbox in a file, for Node. What it has taken outlives the process; the next one sends it. */
+/** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { type FileHandle, open, readFile, rename, rm, stat } from "node:fs/promises";
 import { utimes, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
@@ -35,7 +35,7 @@ export class FileOutbox extends MemoryOutbox {
   #lines = 0;
   #last: Promise<unknown> = Promise.resolve(); // one call writes at a time
 
-  /** `path` is of this client alone. */
+  /** Each client needs its own `path`. */
   constructor(readonly path: string) {
     super();
     this.#lock = `${path}.lock`;

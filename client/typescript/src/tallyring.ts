@@ -1,6 +1,6 @@
 /**
- * Client of Tallyring for Node and browsers: the names, keys and tries of the Python client.
- * Answers are those of docs/api.md, as the agents' own OpenAPI document types them (api.d.ts).
+ * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
+ * Response types are generated from the OpenAPI document (api.d.ts).
  */
 import type { components } from "../api.js";
 import { Delivery, MemoryOutbox, made } from "./delivery.js";
@@ -13,15 +13,15 @@ export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./
 
 type Schemas = components["schemas"];
 /**
- * `queued`: no region took it now. It waits in the outbox; there is no score and no position.
- * `region`: the URL of the agent that took it, which a read `after` it asks first.
+ * The result of a write. If `queued`, it is in the outbox and has no score or position yet.
+ * `region` is the URL of the agent that accepted it; reads with `after` try it first.
  */
 export type Written = Schemas["EntryAnswer"] & {
   position?: string;
   region?: string;
   queued?: boolean;
 };
-/** `includes_after` is false where a read `after` a write did not wait longer, and may lack it. */
+/** `includes_after` is false if waiting for the `after` write timed out. */
 type Read = { includes_after: boolean };
 export type Rank = Schemas["MemberAnswer"] & Read;
 export type Page = Schemas["PageAnswer"] & Read;
@@ -30,14 +30,14 @@ export type Board = Schemas["BoardAnswer"];
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
   windows?: (string | Schemas["WindowSpec"])[];
 };
-/** What a read may be given. `after` is the answer to a write, which the read then includes. */
+/** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = { window?: string; after?: Pick<Written, "position" | "region"> | string };
 type Query = Record<string, string | number | undefined>;
 type Options = {
   body?: unknown;
   query?: Query;
   repeatable?: boolean;
-  /** Give up where no region can be tried sooner. */
+  /** Fail instead of waiting longer than this between attempts. */
   waitMaxMs?: number;
   timeoutMs?: number;
 };
@@ -74,7 +74,7 @@ class Region {
 /** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */
 class Call {
   #began = nowMs();
-  #error: TallyringError = new Unreachable("every region has failed just now");
+  #error: TallyringError = new Unreachable("all regions failed recently");
   #refusedUntil = new Map<Region, number>();
   #worse: Region[] = []; // could not read what another one may
   #isDefinite = true; // no try of it may have been carried out
@@ -179,22 +179,22 @@ class Call {
   }
 }
 
-/** What a client may be given. */
+/** Client options. */
 export type Settings = {
   token?: string;
-  /** How long a call may take, all tries together. */
+  /** The deadline for one call, including retries. */
   timeoutMs?: number;
-  /** How long a read `after` a write waits for it. Then it answers without, and says so. */
+  /** How long a rank read waits for its `after` write; see `includes_after`. */
   afterMs?: number;
-  /** Keeps writes that no region takes now; they are sent later. Without it such writes throw. */
+  /** Queues writes while no region accepts them. Without it such writes throw. */
   outbox?: Outbox;
   /** By default the entry is logged. */
   onRefused?: OnRefused;
 };
 
 /**
- * A client of a ring. `urls` are the agents to call, the nearest region first; the others are
- * called where it fails, until it answers again.
+ * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
+ * returns to the first when it recovers.
  */
 export class Client {
   readonly #regions: Region[];
@@ -210,7 +210,7 @@ export class Client {
     { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log }: Settings = {},
   ) {
     this.#regions = [urls].flat().map((url) => new Region(url.replace(/\/$/, "")));
-    if (!this.#regions.length) throw new TypeError("the URL of at least one region is needed");
+    if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
     this.#timeoutMs = timeoutMs;
     this.#afterMs = afterMs;
@@ -235,12 +235,12 @@ export class Client {
     return this.write({ board, member, score, ...given });
   }
 
-  /** Have an actor like a member of a `distinct` board, or visit one of a `unique` board. */
+  /** Record a like on a `distinct` board, or a visit on a `unique` board. */
   like(board: string, member: string, actor: string): Promise<Written> {
     return this.write({ board, member, actor });
   }
 
-  /** Take a like back. */
+  /** Remove a like. */
   unlike(board: string, member: string, actor: string): Promise<Written> {
     return this.write({ board, member, actor, present: false });
   }
@@ -251,8 +251,9 @@ export class Client {
   }
 
   /**
-   * Write an entry, with its time and a key of its own from before the first try. While others wait
-   * in `outbox`, one with an actor goes there, too: it might else overtake what the same actor did.
+   * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+   * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
+   * are queued, to keep their order.
    */
   async write(given: Entry): Promise<Written> {
     const entry = made(given);
@@ -274,24 +275,24 @@ export class Client {
     }
   }
 
-  /** Put entries into the outbox, from which they are sent at once, many in a request. */
+  /** Queue entries in the outbox. They are sent in batches in the background. */
   async sendLater(...entries: Entry[]): Promise<void> {
     await this.#started().put(entries.map(made));
   }
 
-  /** Sums what is counted very often in memory; the sums are sent once a second. */
+  /** Aggregates frequent increments in memory and sends them once per second. */
   get tally(): Tally {
     return this.#started().tally;
   }
 
-  /** Wait until everything is sent that was tallied or put into the outbox. */
+  /** Wait until all tallied and queued entries have been sent. */
   flush(timeoutMs = Infinity): Promise<void> {
     return this.#delivery.flush(timeoutMs);
   }
 
   /**
-   * Flush for at most `timeoutMs`, and end. What was not sent stays in `outbox`; without one it is
-   * handed to `onRefused`.
+   * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+   * are passed to `onRefused`.
    */
   async close(): Promise<void> {
     await this.flush(this.#timeoutMs).catch(() => {});
@@ -310,13 +311,13 @@ export class Client {
     return this.#read(given, "GET", path("boards", board, "entries", member), { query });
   }
 
-  /** The best `limit` members behind the first `offset`. */
+  /** The best `limit` members, skipping the first `offset`. */
   top(board: string, given: Reading & { limit?: number; offset?: number } = {}): Promise<Page> {
     const query = { window: given.window, limit: given.limit ?? 10, offset: given.offset };
     return this.#read(given, "GET", path("boards", board, "entries"), { query });
   }
 
-  /** All pages of a board, best first. Who stays in place meanwhile is met exactly once. */
+  /** Yield all pages, best first. A member whose score does not change appears once. */
   async *pages(board: string, given: Reading & { limit?: number } = {}): AsyncGenerator<Page> {
     const limit = given.limit ?? PAGE;
     let page = await this.top(board, { ...given, limit });
@@ -328,7 +329,7 @@ export class Client {
     }
   }
 
-  /** The top, now and whenever it changes. It goes on in another region where one fails. */
+  /** Yield the top page now and on every change, failing over between regions. */
   async *live(board: string, given: Reading & { limit?: number } = {}): AsyncGenerator<Page> {
     const { position, region: first } = sought(given.after);
     const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
@@ -346,7 +347,7 @@ export class Client {
         timer = setTimeout(() => silence.abort(), Math.min(ms, SILENCE_MS));
       };
       waitAtMost(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
-      let failure: TallyringError = new Unreachable(`${region.url} ended the stream`);
+      let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
       let lacks = after === undefined ? undefined : late(); // why it is left where it is silent
       try {
         const query = { window: given.window, limit: given.limit ?? 10, after };
@@ -397,7 +398,7 @@ export class Client {
     return (await this.#read(given, "GET", path("counters", name), {}, false)).value;
   }
 
-  /** Who likes a member of a `distinct` board, by name. How many: `rank(...)`. */
+  /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
   async *likes(board: string, member: string, given: Reading = {}): AsyncGenerator<string> {
     const where = path("boards", board, "actors", member);
     let query: Query = { window: given.window, limit: PAGE };
@@ -423,7 +424,7 @@ export class Client {
     return (await this.#read(given, "GET", where, options, false)).present;
   }
 
-  /** Define a board, or change it. The same definition again changes nothing. */
+  /** Create a board or replace its definition. Repeating a definition has no effect. */
   define(board: string, definition: Definition): Promise<Board> {
     const windows = definition.windows?.map((its) =>
       typeof its === "string" ? { name: its } : its,
@@ -437,8 +438,8 @@ export class Client {
   }
 
   /**
-   * Send any other request of docs/api.md, in the same way; returns the answer's JSON.
-   * `repeatable: false` is for what must not be carried out twice.
+   * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+   * false` if it is unsafe to retry when the outcome is unknown.
    */
   request(method: string, where: string, options: Options = {}): Promise<any> {
     const endsAt = nowMs() + (options.timeoutMs ?? this.#timeoutMs);
@@ -590,16 +591,16 @@ function sought(after: Reading["after"] = {}): Pick<Written, "position" | "regio
 }
 
 function log(entry: Entry, error: TallyringError): void {
-  console.error(`an entry is given up: ${error}`, entry);
+  console.error(`entry dropped: ${error}`, entry);
 }
 
 function late(): Refused {
-  const problem = { code: "too_stale", detail: "the write has not arrived in time" };
+  const problem = { code: "too_stale", detail: "timed out waiting for the write" };
   return new Refused(problem, 503, 1_000);
 }
 
 function unreachable(region: Region, cause: unknown): Unreachable {
-  return new Unreachable(`${region.url} did not answer: ${cause}`, { cause });
+  return new Unreachable(`${region.url} did not respond: ${cause}`, { cause });
 }
 
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */

@@ -212,7 +212,7 @@ test("a read goes on without a write that no region has", async () => {
 
 test("a region that waits for a write is not left, and the next one may have it", async () => {
   const home = await region(({ url }) => {
-    const late = [503, { code: "too_stale" }];
+    const late = [503, { code: "too_stale", definite: true }];
     if (url.includes("after=late")) return new Promise((done) => setTimeout(done, 200, late));
     return url.includes("after") ? undefined : [200, { value: 1 }];
   });
