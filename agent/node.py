@@ -81,6 +81,7 @@ SWITCH_INTERVAL_S = 0.0005
 # less often than by default, and does not look at what was there at the start.
 GC_THRESHOLDS = (20_000, 20, 20)
 SHUTDOWN_S = 5.0
+LISTEN_BACKLOG = 1024
 DISK_CHECK_S = 1.0
 ANNOUNCE_AGAIN_S = 1.0
 TRACES_TO = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
@@ -100,6 +101,8 @@ def prepare(config: Config, path: Path) -> None:
     """Set up this process and its log, and warn of secrets in files that everybody can read."""
     os.umask(UMASK)
     _configure_logging(config.agent.log_level)
+    for event, detail in config.warnings:
+        log.warning(event, detail=detail)
     with_password = path if "@" in config.redis.url else None
     for file in exposed((config.ring.secret_file, config.auth.tokens_file, with_password)):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
@@ -175,7 +178,7 @@ async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
     runner = web.ServerRunner(server)
     stack.push_async_callback(runner.cleanup)
     await runner.setup()
-    await web.SockSite(runner, listening, shutdown_timeout=SHUTDOWN_S).start()
+    await web.SockSite(runner, listening, shutdown_timeout=SHUTDOWN_S, backlog=LISTEN_BACKLOG).start()
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
     server.tell("joining the ring")
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))
@@ -351,7 +354,7 @@ def _listening(config: Config) -> socket.socket:
     host, port = config.listen
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return socket.create_server((host, port), family=family, backlog=1024)
+        return socket.create_server((host, port), family=family, backlog=LISTEN_BACKLOG)
     except OSError as error:
         raise ConfigError("agent.listen", f"{config.agent.listen}: {error.strerror}") from error
 

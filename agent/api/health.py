@@ -63,6 +63,8 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
         sentences["exposed"] = (
             f"every user of this machine can read {' and '.join(map(str, files))}: chmod 600"
         )
+    if problem := services.auth.file_problem():
+        sentences["tokens_file"] = problem
     finals = services.certifier.status()
     if finals.disagreeing:
         sentences["finals_differ"] = (

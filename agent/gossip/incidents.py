@@ -39,8 +39,14 @@ AlarmName: TypeAlias = Literal[
     "redis_evicts",
     "redis_full",
     "overload",
+    "scores_clamped",
+    "redis_shared",
+    "tokens_file",
+    "advertise_missing",
+    "seeds_unreachable",
+    "tzdata_differs",
 ]
-"""Every alarm that an agent can raise (docs/metrics.md)."""
+"""Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 
 
 class Incidents:
