@@ -297,12 +297,14 @@ class Catalog:
         if board is not None and board.definition is not None:
             return board
         if board is None or (board.readable and not board.retired):
-            hint = "define it with PUT /v1/boards/{board}; a new definition may still be on its way"
+            hint = "define it with PUT /v1/boards/{board}; a new board may not have replicated yet"
         elif board.retired:
-            hint = "it was retired; PUT /v1/boards/{board} starts it anew"
+            hint = "it was retired; PUT /v1/boards/{board} recreates it"
         else:
-            hint = "it was defined by a newer version of the agent: upgrade this one"
-        raise NotFound("unknown_board", f"board: {name[:80]!r} is not known here", hint=hint)
+            hint = "it was defined by a newer version of the agent; upgrade this agent"
+        raise NotFound(
+            "unknown_board", f"board: {name[:80]!r} does not exist on this agent", hint=hint
+        )
 
     def placed(self, space: bytes) -> BoardWindow | None:
         """The window of a board in use that a space belongs to; else None."""

@@ -34,7 +34,7 @@ class Undecoded(msgspec.Struct, frozen=True, gc=False):
         """
         size = len(memoryview(self.raw))
         if size > DATA_RAW_BYTES_MAX:
-            raise TooLarge(f"{size} bytes as it is sent, at most {DATA_RAW_BYTES_MAX}", field=field)
+            raise TooLarge(f"{size} bytes as sent, at most {DATA_RAW_BYTES_MAX}", field=field)
         try:
             return self.decode(self.raw)
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
@@ -54,14 +54,14 @@ def _sorted(value: Any, field: str, depth: int) -> Any:
         raise Malformed(f"nested deeper than {NESTING_MAX}", field=field)
     if isinstance(value, dict):
         if not all(isinstance(name, str) for name in value):
-            raise Malformed("an object's names are strings", field=field)
+            raise Malformed("object keys must be strings", field=field)
         return {name: _sorted(value[name], field, depth + 1) for name in sorted(value)}
     if isinstance(value, list | tuple):
         return [_sorted(item, field, depth + 1) for item in value]
     # A request in msgpack can hold more than JSON can show: binary, times, infinity.
     plain = value is None or isinstance(value, str | int | float)
     if not plain or (isinstance(value, float) and not isfinite(value)):
-        raise Malformed("holds a value that JSON does not have", field=field)
+        raise Malformed("contains a value that JSON cannot represent", field=field)
     return value
 
 
@@ -79,7 +79,7 @@ def pack(value: Any, field: str, bytes_max: int) -> bytes:
     try:
         packed: bytes = msgpack.packb(_sorted(value, field, 0))
     except (OverflowError, ValueError) as error:
-        raise Malformed(f"can't be packed: {error}", field=field) from error
+        raise Malformed(f"cannot be encoded: {error}", field=field) from error
     if len(packed) > bytes_max:
         raise TooLarge(f"{len(packed)} bytes packed, at most {bytes_max}", field=field)
     return packed

@@ -17,6 +17,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from math import isqrt
 
+from agent.limits import CLOCK_OFF_MS
+
 FRACTION_BITS = 16
 _GUARD_BITS = 32  # kept below a unit while counts are added up and brought to one time
 _TIME_BITS = 24  # of one half-life: a time is rounded to a 16-millionth of it
@@ -82,8 +84,19 @@ class Decay:
         """A count in fine units at the time of `shown`: these add up."""
         if self.half_life_ms is None:
             return count
-        # A landmark that is ahead is that of a clock that was: its count is taken as it is.
-        return count << _GUARD_BITS >> max(0, self.landmark(now_ms) - landmark)
+        halvings = self.landmark(now_ms) - landmark + self.too_far_ahead(landmark, now_ms)
+        if halvings < 0:
+            return count << _GUARD_BITS - halvings
+        return count << _GUARD_BITS >> halvings
+
+    def too_far_ahead(self, landmark: int, now_ms: int) -> int:
+        """The half-lives by which a wrong clock put a landmark ahead; 0 within normal skew.
+
+        Such a landmark is read as the current one, so that its counts are not inflated.
+        """
+        if landmark <= self.landmark(now_ms + CLOCK_OFF_MS):
+            return 0
+        return landmark - self.landmark(now_ms)
 
     def shown(self, total: int, now_ms: int) -> int:
         """The whole number for a sum of `fine` counts, halves rounded up."""

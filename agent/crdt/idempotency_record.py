@@ -5,12 +5,13 @@ value that each slot had afterwards. It stands in the log before its slots, and 
 joins it joins these values as well: it has an increment exactly if it has the record. An agent that
 holds two records of one key takes the later effect out again, space by space, with a
 *compensation*: a constant, the same from every agent. Any subset of the cells that survives
-counts each surviving key once (docs/protocol.md, rules V, O and W). `quarter` numbers the quarter
-of an hour that the entry's time is in.
+counts each surviving key once (docs/protocol.md, rules V, O and W).
 
-    F key inc          (hybrid time, at_ms,
-                        [content, generation, [[shape, window, amount, after, ms]]])
-    V key quarter inc  (amount that the entry added, amount that it took away, b"")
+    F key inc    (hybrid time, at_ms, [content, generation, [[shape, window, amount, after, ms]]])
+    V key inc    (amount added, amount subtracted, newest record bucket included: 4 bytes)
+
+A key can be reused in a later bucket and duplicated again, so one compensation may cover several
+records: see `compensated`. Version 0.1 writes an empty body and ignores the body on reading.
 
 The body is frozen: tests/golden/.
 """
@@ -75,15 +76,11 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, int, tuple[Effect, ...]]).decode
 
 
 class Excess(NamedTuple):
-    """An effect that another record of its key has in the same space already.
-
-    at_ms: the time of the entry: a key may be used again for a later one.
-    """
+    """An effect that another record of its key has in the same space already."""
 
     space: bytes
     inc: int
     amount: int
-    at_ms: int
 
 
 def content_of(amount: int, at_ms: int) -> bytes:
@@ -130,8 +127,8 @@ def excess(
         theirs = _by_space(board, other)
         later = max((one[1].hlc, one[0]), (other[1].hlc, other[0]))[1]
         for space in own.keys() & theirs.keys():
-            amounts, record = (own, one[1]) if later == one[0] else (theirs, other[1])
-            effects.append(Excess(space, later, amounts[space], record.at_ms))
+            amount = (own if later == one[0] else theirs)[space]
+            effects.append(Excess(space, later, amount))
     return sorted(set(effects))
 
 
@@ -149,3 +146,19 @@ def first(records: Iterable[tuple[int, IdempotencyRecord]]) -> IdempotencyRecord
 def compensation(amount: int) -> Value:
     """The compensation of an effect."""
     return (max(amount, 0), max(-amount, 0), b"")
+
+
+def compensated(current: Value | None, amount: int, bucket: int) -> Value | None:
+    """The compensation cell after a duplicate from a record bucket is found; None if unchanged.
+
+    Every value is a sum over distinct duplicates, so the join of any two never subtracts too much.
+    A cell with an empty body may already cover this duplicate, and is left alone.
+    """
+    added, subtracted, _ = compensation(amount)
+    tag = (bucket % 2**32).to_bytes(4)  # a faulty agent's time may be negative
+    if current is None:
+        return (added, subtracted, tag)
+    if not b"" < current[2] < tag:
+        return None
+    added, subtracted = added + current[0], subtracted + current[1]
+    return (min(added, COUNTER_SLOT_MAX), min(subtracted, COUNTER_SLOT_MAX), tag)

@@ -42,7 +42,7 @@ def encode_space(space: Space) -> bytes:
     """
     if not (BOARD_NAME.fullmatch(space.board) or _OWN_NAME.fullmatch(space.board)):
         raise Malformed(
-            f"board: {space.board!r} is not a board name",
+            f"board: {space.board!r} is not a valid board name",
             hint="1 to 64 of a-z, 0-9, '.', '_', '-', beginning with a letter or a digit",
         )
     if not 0 <= space.generation < 2**32:

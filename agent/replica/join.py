@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
-from agent.boards.windows.record_buckets import compensation_slot, record_groups
+from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
 from agent.crdt.cell import Row, row_of
 from agent.crdt.idempotency_record import Effect, space_of
@@ -24,6 +24,7 @@ from agent.crdt.slot import (
     incarnation_of,
     is_of_key,
     key_in,
+    slot_of_key,
     slot_of_replica,
 )
 from agent.crdt.space import MARKS_SPACE, RING_SPACE, decode_space, is_own
@@ -55,21 +56,21 @@ class Join:
         own = row.inc == state.inc and not state.retired_because
         if own and row.seq > state.seq:
             batch.alarms.peer_ahead += 1
-            batch.retire(Cause.BEHIND, "a peer sent a later write of it than this file holds")
+            batch.retire(Cause.BEHIND, "a peer has a newer write than the local database")
         current = batch.row(row[:3])
         if current is not None and row[6:] == current[6:] and row[3:6] != current[3:6]:
             batch.alarms.forked += 1
             if own:
-                batch.retire(Cause.COPY, "another process wrote the same write with another value")
+                batch.retire(Cause.COPY, "another process used the same sequence number")
         if current is not None and row[3:6] <= current[3:6]:
             return self._ban_again(row, current)
         if row.seq <= state.vv.get(row.inc, 0):
             batch.alarms.covered_changed += 1
             if own:
-                batch.retire(Cause.BEHIND, "a peer holds a greater value of it than this file")
+                batch.retire(Cause.BEHIND, "a peer has a newer value than the local database")
         if row.slot[0] in COUNTER_KINDS and row.slot[1:9] == state.inc.to_bytes(8):
             # Whatever its stamp: an imported cell has the importer's.
-            batch.retire(Cause.BEHIND, "a peer holds a greater slot of it than this file")
+            batch.retire(Cause.BEHIND, "a peer has a higher counter than the local database")
         batch.put(row)
         self._follow(row, current, self.join)
         self._ban_again(current, row)
@@ -188,7 +189,7 @@ class Join:
             batch.fence(inc, Boot(row.major, row.minor))
             if inc == batch.state.inc and not batch.state.retired_because:
                 batch.alarms.forked += 1
-                batch.retire(Cause.COPY, "another process writes as it")
+                batch.retire(Cause.COPY, "another process uses the same incarnation")
 
     def _advance_clock(self, hybrid_time: int) -> None:
         batch = self.batch
@@ -219,21 +220,28 @@ class Join:
         return any(changed)
 
     def _compensate(self, row: Row) -> None:
-        """Take out what a record has in common with others of its key (rule W)."""
+        """Subtract what a record duplicates of others with its key (rule W).
+
+        Only records of one bucket are duplicates, because a retry repeats its `at`. Pairing
+        adjacent buckets would chain separate uses of a key and cancel all but the first.
+        """
         batch, space = self.batch, decode_space(row.space)
         record = idempotency_record.unpack(row.value)
         if space is None or record is None or not is_of_key(row.slot):
             return
         key, inc = key_in(row.slot)
-        groups = record_groups(space.board, row.member, key, record.at_ms, space.generation)
-        others = [other for other in batch.records(groups) if other != (inc, record)]
-        for place, loser, amount, at_ms in idempotency_record.excess(
-            space.board, (inc, record), others
-        ):
-            cell = (place, row.member, compensation_slot(key, loser, at_ms))
-            if not batch.state.marks.collects(place) and batch.value(cell) is None:
-                batch.write(cell, idempotency_record.compensation(amount))
-                self.update_total(batch.rows[cell], None)
+        records = batch.records([(row.space, row.member, row.slot[:-8])])
+        others = [other for other in records if other[0] != inc]
+        bucket = record.at_ms // RECORD_BUCKET_MS
+        for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
+            if batch.state.marks.collects(place):
+                continue
+            cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
+            current = batch.row(cell)
+            value = idempotency_record.compensated(batch.value(cell), amount, bucket)
+            if value is not None:
+                batch.write(cell, value)
+                self.update_total(batch.rows[cell], current)
 
     def _retract_siblings(self, row: Row) -> None:
         """Take a result back in the windows that its retraction did not know of."""

@@ -61,7 +61,7 @@ class SetBan(Operation):
         """Write the ban unless it stands already."""
         _check_not_erased(batch, self.member)
         if len(batch.state.bans) >= BANS_MAX and not batch.state.bans.of(self.member):
-            raise TooLarge(f"bans: {BANS_MAX} members are remembered, which is the limit")
+            raise TooLarge(f"bans: the lifetime limit of {BANS_MAX} banned members is reached")
         current = batch.value(bans.ban_key(self.member, self.board))
         new = bans.banned(current, self.until_ms, self.reason, self.by, batch.now_ms)
         if current is not None and flag.is_on(current):
@@ -140,9 +140,9 @@ class Erase(Operation):
         if erased.closed(self.name):
             return False
         if self.name.startswith(ERASED_ACTOR):
-            raise Malformed("member: names that begin with '~erased:' stand for erased ones")
+            raise Malformed("member: the prefix '~erased:' is reserved for erased names")
         if len(erased) >= ERASURES_MAX:
-            detail = f"erasures: {ERASURES_MAX} are remembered, which is the limit"
+            detail = f"erasures: the lifetime limit of {ERASURES_MAX} is reached"
             raise Unavailable("busy", detail)
         key = erased.key
         if key is None:

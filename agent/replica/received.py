@@ -104,7 +104,7 @@ class Merge(_FromPeer):
         state = batch.state
         if not state.retired_because and COMMITS_MAX >= vv.get(state.inc, 0) > state.seq:
             batch.alarms.peer_ahead += 1
-            batch.retire(Cause.BEHIND, f"{self.peer} holds a later commit of it than this file")
+            batch.retire(Cause.BEHIND, f"{self.peer} has a newer commit than the local database")
         latest_ms = (self.now_ms or batch.now_ms) + CLOCK_OFF_MS
         times = exchange.times_join(
             _not_ahead(state.times, latest_ms), _not_ahead(self.chunk.times or {}, latest_ms)

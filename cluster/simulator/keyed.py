@@ -83,7 +83,7 @@ class KeyedEntries:
         return problems
 
     def _void_problem(self, name: str, row: Row) -> list[str]:
-        key, inc = row.slot[3:-12], int.from_bytes(row.slot[-8:])
+        key, inc = row.slot[3:-8], int.from_bytes(row.slot[-8:])
         there = [
             applied
             for slot, entries in self._applied.items()
@@ -95,7 +95,7 @@ class KeyedEntries:
         if not mine or min(applied.order for applied in there) >= mine[0].order:
             return [f"{name}: {show(row.key)} is a void without a reason"]
         amount = mine[0].amount
-        if row.value != (max(amount, 0), max(-amount, 0), b""):
+        if row.value[:2] != (max(amount, 0), max(-amount, 0)):
             return [f"{name}: {show(row.key)} takes out {row.value}, {amount} was added"]
         return []
 

@@ -15,11 +15,11 @@ from unittest import mock
 
 from agent.boards.rules import sum as sums
 from agent.boards.rules.base import Effect
-from agent.boards.windows.record_buckets import compensation_slot, record_groups
+from agent.boards.windows.record_buckets import record_groups
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt import counter, flag, idempotency_record
 from agent.crdt.cell import Key, Row, Value
-from agent.crdt.slot import Kind, key_in, slot_of_replica
+from agent.crdt.slot import Kind, key_in, slot_of_key, slot_of_replica
 from agent.crdt.space import decode_space
 from agent.errors import Indefinite
 from agent.replica import entries, exchange, join
@@ -315,9 +315,8 @@ def _compensate(joining: join.Join, row: Row) -> None:
     key, inc = key_in(row.slot)
     groups = record_groups(space.board, row.member, key, record.at_ms, space.generation)
     others = [other for other in batch.records(groups) if other != (inc, record)]
-    excess = idempotency_record.excess(space.board, (inc, record), others)
-    for place, loser, amount, at_ms in excess:
-        done = (place, row.member, b"w" + compensation_slot(key, loser, at_ms))
+    for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
+        done = (place, row.member, b"w" + slot_of_key(Kind.COMPENSATION, key, loser))
         if (
             batch.state.ring.agent_of.get(loser) != batch.state.agent
             or batch.value(done) is not None
@@ -349,10 +348,9 @@ def _excess_as_a_whole(
         for inc, record in records if len(records) > 1 else ():
             for effect in record.effects if (inc, record) != first else ():
                 place = idempotency_record.space_of(board, record.generation, effect)
-                if place is not None:
-                    surplus.append(
-                        idempotency_record.Excess(place, inc, effect.amount, record.at_ms)
-                    )
+                surplus += (
+                    [] if place is None else [idempotency_record.Excess(place, inc, effect.amount)]
+                )
         return sorted(set(surplus))
 
     return whole

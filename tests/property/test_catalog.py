@@ -232,7 +232,7 @@ def test_a_board_of_which_only_the_generation_has_arrived_is_not_retired() -> No
     us.cells[generation] = eu.cells[generation]
     with pytest.raises(NotFound) as caught:
         us.catalog.board("b")
-    assert "on its way" in caught.value.hint
+    assert "replicated yet" in caught.value.hint
     us.put(SUM)  # must not begin generation 2: that would hide what is counted in generation 1
     met(eu, us)
     assert eu.catalog.board("b").generation == 1

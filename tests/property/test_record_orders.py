@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 
 from agent.boards.definition import Definition, check, shape_of
 from agent.boards.due_marks import DueMark
-from agent.boards.windows.record_buckets import compensation_slot, keys_series
+from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.series import KEYS
 from agent.boards.windows.spec import WindowSpec, all_series
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, Row
-from agent.crdt.slot import Kind, key_in
+from agent.crdt.slot import Kind, key_in, slot_of_key
 from agent.crdt.space import Space, encode_space, is_own
 from agent.entry import Entry
 from agent.errors import Conflict
@@ -132,15 +132,16 @@ def told(agent: CoreAgent) -> list[tuple[bytes, int, idempotency_record.Idempote
 
 def expected_voids(agent: CoreAgent) -> dict[Key, tuple[int, int, bytes]]:
     """Of each key and space, all effects but the least (hybrid time, incarnation)."""
-    counted: dict[tuple[bytes, bytes], list[tuple[int, int, int, int]]] = {}
+    counted: dict[tuple[bytes, bytes], list[tuple[int, int, int, bytes]]] = {}
     for key, inc, said in told(agent):
         for effect in said.effects:
             space = encode_space(Space("b", said.generation, effect.shape, effect.window))
-            counted.setdefault((space, key), []).append((said.hlc, inc, effect.amount, said.at_ms))
+            bucket = (said.at_ms // 900_000).to_bytes(4)
+            counted.setdefault((space, key), []).append((said.hlc, inc, effect.amount, bucket))
     return {
-        (space, b"m", compensation_slot(key, inc, at_ms)): (max(n, 0), max(-n, 0), b"")
+        (space, b"m", slot_of_key(Kind.COMPENSATION, key, inc)): (max(n, 0), max(-n, 0), bucket)
         for (space, key), its in counted.items()
-        for _, inc, n, at_ms in sorted(its)[1:]
+        for _, inc, n, bucket in sorted(its)[1:]
     }
 
 

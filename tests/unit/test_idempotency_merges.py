@@ -9,9 +9,10 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.due_marks import DueMark
-from agent.boards.windows.record_buckets import compensation_slot, keys_series
-from agent.boards.windows.series import KEYS
-from agent.crdt.slot import Kind, key_in
+from agent.boards.windows.record_buckets import keys_series
+from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
+from agent.crdt.cell import Row
+from agent.crdt.slot import Kind, key_in, slot_of_key
 from agent.entry import Entry
 from agent.replica.apply import apply
 from agent.replica.board_changes import Define, Reset
@@ -71,9 +72,9 @@ def test_one_key_in_three_regions_counts_once_in_every_order(order: tuple[str, .
     check_equal(everyone)
     for agent in everyone:
         assert (agent.score("b", "all"), agent.score("b", TODAY)) == (0 + 1 + 2 + 5, 8)
-        compensations = {(row.slot, row.value) for row in agent.of_kind(Kind.COMPENSATION)}
+        compensations = {(row.slot, row.value[:2]) for row in agent.of_kind(Kind.COMPENSATION)}
         assert compensations == {
-            (compensation_slot(b"k", INCS[name], NOW_MS), (5, 0, b"")) for name in ("b", "c")
+            (slot_of_key(Kind.COMPENSATION, b"k", INCS[name]), (5, 0)) for name in ("b", "c")
         }
         later = NOW_MS + 60_000
         assert agent.one("b", keyed("k"), now_ms=later)[1].counted_ms == NOW_MS, "the first stands"
@@ -88,6 +89,41 @@ def test_a_key_that_is_used_again_counts_once_each_time() -> None:
         meet(*agents, now_ms=then)
         check_equal(agents)
         assert {agent.score("b", "all") for agent in agents} == {5 * (day + 1)}
+
+
+def test_a_key_reused_during_one_partition_counts_once_per_use() -> None:
+    agents = three(DAILY)
+    for hour, amount in enumerate((7, -2, 3)):
+        then = NOW_MS + hour * 4 * RECORD_BUCKET_MS
+        for agent in agents:
+            agent.one("b", keyed("k", amount, then), now_ms=then)
+    meet(*agents, rows_max=1, now_ms=then)
+    check_equal(agents)
+    assert agents[0].score("b", "all") == 7 - 2 + 3
+
+
+@pytest.mark.parametrize("third", [0, 2])
+def test_uses_of_a_key_in_consecutive_buckets_do_not_cancel_each_other(third: int) -> None:
+    agents = three(DAILY)
+    entries = [keyed("k", 10**n, NOW_MS + n * RECORD_BUCKET_MS) for n in range(3)]
+    for writer, entry in zip((0, 1, third), entries, strict=True):
+        agents[writer].one("b", entry, now_ms=entry.at)
+    meet(*agents, now_ms=entries[-1].at)
+    check_equal(agents)
+    for entry in entries:
+        scores, note = agents[1].one("b", entry, now_ms=entries[-1].at)
+        assert (scores["all"], note.counted_ms) == (111, entry.at)
+
+
+@pytest.mark.parametrize("records_first", [True, False])
+def test_a_compensation_of_version_0_1_is_not_subtracted_twice(records_first: bool) -> None:
+    a, b, c = three(DAILY)
+    a.one("b", keyed("k"))
+    b.one("b", keyed("k"), now_ms=NOW_MS + 1)
+    records = [*a.of_kind(Kind.RECORD), *b.of_kind(Kind.RECORD)]
+    old = Row(a.space("b", "all"), b"m", b"V\0\1k" + b.inc.to_bytes(8), 5, 0, b"", INCS["d"], 1)
+    c.take(*([*records, old] if records_first else [old, *records]))
+    assert c.score("b", "all") == 5
 
 
 def test_a_record_of_a_time_before_1970_stops_no_merge() -> None:
@@ -117,7 +153,7 @@ def test_a_negative_entry_is_voided_upwards() -> None:
         agent.one("b", keyed("k", add=-4))
     meet(a, b)
     assert a.score("b", "all") == b.score("b", TODAY) == -4
-    assert {row.value for row in a.of_kind(Kind.COMPENSATION)} == {(0, 4, b"")}
+    assert {row.value[:2] for row in a.of_kind(Kind.COMPENSATION)} == {(0, 4)}
 
 
 def test_different_windows_count_once_in_each_that_anybody_knew() -> None:
@@ -134,7 +170,7 @@ def test_different_windows_count_once_in_each_that_anybody_knew() -> None:
     (compensation,) = a.of_kind(Kind.COMPENSATION)
     assert (compensation.space, compensation.slot) == (
         a.space("b", "all"),
-        compensation_slot(b"k", INCS["b"], then),
+        slot_of_key(Kind.COMPENSATION, b"k", INCS["b"]),
     )
 
 

@@ -352,7 +352,7 @@ def test_at_the_cap_keyed_entries_are_refused_and_others_go_on() -> None:
     agent.write("b", keyed("k1"), keyed("k2"))
     error = agent.refused("b", keyed("k3"))
     assert isinstance(error, Unavailable)
-    assert "2 keys are remembered" in error.detail
+    assert "limit of 2 " in error.detail
     assert "key_retention" in error.detail
     assert agent.one("b", keyed("k1"))[1].counted_ms == NOW_MS, "a retry is answered all the same"
     agent.write("b", Entry("m", add=1))

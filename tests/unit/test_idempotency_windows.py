@@ -61,7 +61,7 @@ def test_a_reset_opens_keys_that_a_clock_which_was_ahead_has_closed() -> None:
     a.set_marks(DueMark(Kind.CLOSE, keys_series("b", 0), upto))
     refused = a.refused("b", keyed("new"))
     assert refused.code == "key_expired"
-    assert "2026-12-02T13:14:59.999Z are closed" in refused.detail
+    assert "2026-12-02T13:14:59.999Z" in refused.detail
     names = [member.name for member in a.state.ring.active()]
     meet(a, b, c)
     for agent in (a, b, c):

@@ -77,8 +77,8 @@ def test_the_time_is_that_of_the_newest_entry_that_is_not_negative() -> None:
     ("definition", "entry", "text"),
     [
         (PLAIN, Entry("m"), "add: missing"),
-        (PLAIN, Entry("m", score=1), "score: a board with rule 'mean' takes 'add'"),
-        (PLAIN, Entry("m", add=134_218), "outside the board's -134217728..134217727"),
+        (PLAIN, Entry("m", score=1), "score: .*'add'"),
+        (PLAIN, Entry("m", add=134_218), "-134217728..134217727"),
         (Definition(rule="mean", ties="member"), Entry("m", add=-1_000_001), "beyond [+]-1000000"),
         (Definition(rule="mean", score=ScoreRange(0, 5_000)), Entry("m", add=6), "0..5000"),
         (Definition(rule="mean", score=ScoreRange(0, 5_000)), keyed("k", add=-1), "0..5000"),
@@ -108,7 +108,7 @@ def test_the_number_of_entries_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_slot_never_overflows() -> None:
     (agent,) = three(Definition(rule="mean", ties="member"), names="a")
     agent.write("b", *[Entry("m", add=1_000_000)] * 4_294)
-    assert "over 4294967295 in all" in agent.refused("b", Entry("m", add=1_000_000)).detail
+    assert "4294967295" in agent.refused("b", Entry("m", add=1_000_000)).detail
     assert agent.one("b", Entry("m", add=0))[0] == {"all": 4_294 * 10**9 // 4_295}
 
 

@@ -312,3 +312,9 @@ def test_an_entry_of_a_clock_that_was_ahead_weighs_no_more_than_others() -> None
     )
     for inc in (1, 2):  # the agent whose clock it was, and another one
         assert count(cells, (b"m", 1, NOW_MS), inc=inc, half_life_ms=HOUR_MS) == [3 + inc]
+
+
+def test_normal_clock_skew_across_a_landmark_does_not_halve_a_count() -> None:
+    decay = Decay(HOUR_MS)
+    weight, reader_ms = decay.weigh(100, 5 * HOUR_MS, 5), 5 * HOUR_MS - 200
+    assert decay.shown(decay.fine(weight, 5, reader_ms), reader_ms) == 100

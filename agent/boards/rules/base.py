@@ -246,8 +246,8 @@ class Counting:
             text = "no window of the board is open at this time"
             if routes.closed:
                 names = ", ".join(route.window for route in routes.closed)
-                text = f"{names} closed, and no other window of the board takes the entry"
-            hint = "a window takes entries of its time until its end and its grace are over"
+                text = f"{names} closed, and no other window of the board accepts the entry"
+            hint = "a window accepts entries until its grace period ends"
             raise OutOfRange("window_closed", text, field="at", hint=hint)
         if routes.closed:
             late = tuple(route.window for route in routes.closed if route.shown)
@@ -481,7 +481,7 @@ def refuse_range(field: str, number: int, score: int, least: int, greatest: int)
     """Refuse an entry that would take a score out of the board's range."""
     raise OutOfRange(
         "out_of_range",
-        f"{number} would make the score {score}, outside the board's {least}..{greatest}",
+        f"{number} would make the score {score}, outside the range {least}..{greatest}",
         field=field,
         hint="the board's definition sets the range with score.min and score.max",
     )
@@ -495,17 +495,17 @@ def refuse_fields(entry: Entry, rule: str, *fields: str) -> None:
     """
     for field_name in fields:
         if getattr(entry, field_name) is not None:
-            raise Malformed(f"does not go with a board of rule {rule!r}", field=field_name)
+            raise Malformed(f"not allowed on a board with rule {rule!r}", field=field_name)
 
 
 def records_are_full(held_by: Sequence[str], most: int) -> Unavailable:
     """The refusal of a keyed entry where no more keys can be remembered."""
     if held_by:
-        why = f"they are kept until {', '.join(map(repr, held_by))} has read them"
-        hint = "bring that agent back, or remove it from the ring"
+        why = f"they are kept until {', '.join(map(repr, held_by))} has replicated them"
+        hint = "restore that agent, or remove it from the ring"
     else:
-        why = "they are kept for the boards' key_retention"
-        hint = "try again later, or shorten key_retention"
+        why = "they are kept for each board's key_retention"
+        hint = "retry later, or shorten key_retention"
     return Unavailable(
-        "busy", f"{most} keys are remembered, the limit; {why}", field="key", hint=hint
+        "busy", f"limit of {most} idempotency keys reached; {why}", field="key", hint=hint
     )

@@ -159,9 +159,9 @@ def score_in(entry: Entry, rule: ScoringRule) -> int:
     if entry.actor is not None or entry.present is not None:
         refuse_fields(entry, rule.name, "actor", "present")
     if entry.add is not None:
-        raise Malformed(f"a board with rule {rule.name!r} takes 'score'", field="add")
+        raise Malformed(f"a board with rule {rule.name!r} requires 'score'", field="add")
     if entry.score is None:
-        raise Malformed(f"missing; a board with rule {rule.name!r} needs it", field="score")
+        raise Malformed(f"missing; a board with rule {rule.name!r} requires it", field="score")
     score, (_, least, greatest, *_) = integer(entry.score, "score"), rule.settings
     if not least <= score <= greatest:
         refuse_range("score", score, score, least, greatest)

@@ -78,7 +78,7 @@ def actor_bytes(name: str) -> bytes:
     """
     actor = name_bytes(name, "actor")
     if is_erased(actor):
-        raise Malformed("names that begin with '~erased:' stand for erased ones", field="actor")
+        raise Malformed("the prefix '~erased:' is reserved for erased names", field="actor")
     return actor
 
 
@@ -95,7 +95,7 @@ def member_and_actor(counting: Counting, entry: Entry, rule: str) -> tuple[bytes
     member = name_bytes(entry.member)
     refuse_fields(entry, rule, "add", "score", "data")
     if entry.actor is None:
-        raise Malformed(f"missing; a board with rule {rule!r} needs it", field="actor")
+        raise Malformed(f"missing; a board with rule {rule!r} requires it", field="actor")
     actor = actor_bytes(entry.actor)
     counting.check_member(member)
     counting.check_member(actor, "actor")

@@ -35,7 +35,7 @@ class KeptResults(ScoringRule):
 
     kinds = frozenset({Kind.RESULT, Kind.RETRACTION})
     many_cells = True
-    unranked = "none of its results stands"
+    unranked = "all of its results were retracted"
     letter: str
 
     def number(self, counting: Counting, entry: Entry) -> int:
@@ -60,13 +60,11 @@ class KeptResults(ScoringRule):
         counting.check_member(member)
         score = self.number(counting, entry)
         if entry.key is None:
-            raise Malformed("missing; this board keeps its results by their keys", field="key")
+            raise Malformed("missing; this board stores results by key", field="key")
         key = key_bytes(entry.key)
         check_in_path(key, "key")
         if given_time(entry) is None:
-            raise Malformed(
-                "missing; an entry with a `key` carries the time of its event", field="at"
-            )
+            raise Malformed("missing; an entry with a `key` requires the event time", field="at")
         at_ms = counting.time_of(entry)
         data = body.pack(entry.data, "data", DATA_BYTES_MAX - 16)
         opened, closed, *_ = counting.routing.at(at_ms)
@@ -84,9 +82,9 @@ class KeptResults(ScoringRule):
         else:
             raise Conflict(
                 "key_conflict",
-                f"{entry.key!r} was counted for this member with other content",
+                f"idempotency key {entry.key!r} was already used with different parameters",
                 field="key",
-                hint="a key names one result: the same in every retry",
+                hint="send the same result in every retry, or use a new key",
             )
         # Also in a window that did not have it yet: its definition came after the result. But not
         # where that came after its retraction, which does not know of the window.

@@ -26,7 +26,7 @@ from agent.boards.rules.base import (
 from agent.boards.rules.kept_results import KeptResults
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, record_groups
 from agent.boards.windows.routing import Route
-from agent.boards.windows.series import KEYS
+from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import counter, hybrid_clock, idempotency_record
 from agent.crdt.cell import Row, SlotGroup, Value
 from agent.crdt.idempotency_record import IdempotencyRecord, effect_of, record_of
@@ -284,9 +284,9 @@ class SumCounting:
         rule = self._rule.name
         refuse_fields(entry, rule, "actor", "present")
         if entry.score is not None:
-            raise Malformed(f"a board with rule {rule!r} takes 'add'", field="score")
+            raise Malformed(f"a board with rule {rule!r} requires 'add'", field="score")
         if entry.data is not None:
-            raise Malformed(f"a board with rule {rule!r} keeps no data with a score", field="data")
+            raise Malformed(f"a board with rule {rule!r} does not store data", field="data")
         return added(entry, rule)
 
     def _add(
@@ -363,7 +363,7 @@ class SumCounting:
     def _slot_is_full(self) -> NoReturn:
         raise OutOfRange(
             "out_of_range",
-            f"what this agent added to the member would be over {self.slot_max} in all",
+            f"the total added to the member through this agent would exceed {self.slot_max}",
             field="add",
         )
 
@@ -389,13 +389,15 @@ class SumCounting:
         content = idempotency_record.content_of(amount, at_ms)
         if records:
             counting.check_member(member)
+            bucket = at_ms // RECORD_BUCKET_MS
+            records = [r for r in records if r[1].at_ms // RECORD_BUCKET_MS == bucket] or records
             first = idempotency_record.first(records)
             if first.content != content:
                 raise Conflict(
                     "key_conflict",
-                    f"{entry.key!r} was counted for this member with other content",
+                    f"idempotency key {entry.key!r} was already used with different parameters",
                     field="key",
-                    hint="a key names one entry: the same `add` and the same `at` in every retry",
+                    hint="send the same `add` and `at` in every retry, or use a new key",
                 )
             routes = counting.routing.at(at_ms)
             self._count_in_missing(
@@ -454,26 +456,26 @@ class SumCounting:
         writer = self._counting.writer
         if given_time(entry) is None:
             raise Malformed(
-                "missing; an entry with a `key` carries the time of its event",
+                "missing; an entry with a `key` requires the event time",
                 field="at",
-                hint="the same `at` in every retry, or a key that holds a time (UUIDv7, ULID)",
+                hint="send the same `at` in every retry, or use a UUIDv7 or ULID as the key",
             )
         at_ms = self._counting.time_of(entry)
         if writer.now_ms - self._retention_ms < at_ms <= self._closed_to_ms:
             raise Gone(
                 "key_expired",
-                f"keys up to {rfc3339(self._closed_to_ms)} are closed here: a clock was ahead,"
+                f"keys up to {rfc3339(self._closed_to_ms)} have expired: a clock was ahead,"
                 " or the board's `key_retention` was shorter",
                 field="at",
-                hint="without a key it counts anew; a reset of the board opens its keys",
+                hint="omit the key to skip deduplication, or reset the board to accept keys again",
             )
         if at_ms <= writer.now_ms - self._retention_ms:
             raise Gone(
                 "key_expired",
-                f"{writer.now_ms - at_ms} ms ago; keys of this board are remembered for"
+                f"{writer.now_ms - at_ms} ms ago; this board retains idempotency keys for"
                 f" {self._retention_ms} ms",
                 field="at",
-                hint="whether it was counted can't be told any more; without a key it counts anew",
+                hint="the entry may already be counted; omit the key to skip deduplication",
             )
         return at_ms
 
@@ -496,7 +498,9 @@ class SumCounting:
 
 
 def _only_grows(amount: int, board: str) -> NoReturn:
-    raise OutOfRange("grow_only", f"{amount} on board {board!r}, which only grows", field="add")
+    raise OutOfRange(
+        "grow_only", f"{amount} is negative, but board {board!r} only grows", field="add"
+    )
 
 
 def added(entry: Entry, rule: str) -> int:
@@ -507,5 +511,5 @@ def added(entry: Entry, rule: str) -> int:
         OutOfRange: it is beyond +-(2**53 - 1).
     """
     if entry.add is None:
-        raise Malformed(f"missing; a board with rule {rule!r} needs it", field="add")
+        raise Malformed(f"missing; a board with rule {rule!r} requires it", field="add")
     return integer(entry.add, "add")

@@ -52,7 +52,7 @@ class Trend(ScoringRule):
     sketched = True
     estimated = True
     rounded = True
-    unranked = "it is not among the heaviest"
+    unranked = "it is not among the top members"
 
     def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
         """the blocks and candidates of the members in each of their windows."""
@@ -128,13 +128,13 @@ def amount_of(entry: Entry) -> int:
     if entry.key is not None:
         raise Refused(
             "no_keys",
-            "a board with rule 'trend' remembers none",
+            "a board with rule 'trend' does not support idempotency keys",
             field="key",
-            hint="its counts are estimates: leave the key out",
+            hint="its counts are estimates; omit the key",
         )
     if amount <= 0:
         raise OutOfRange(
-            "out_of_range", f"{amount} on a board with rule 'trend', at least 1", field="add"
+            "out_of_range", f"must be at least 1 on a 'trend' board, got {amount}", field="add"
         )
     return amount
 
@@ -259,9 +259,8 @@ class TrendCounting:
         for block in mine.blocks:
             if block.landmark > landmark:
                 landmark = block.landmark
-        ahead = landmark - decay.landmark(now_ms)
-        if ahead > 0 and decay.half_life_ms is not None:
-            at_ms += ahead * decay.half_life_ms  # a clock was ahead: entries count as at that time
+        if decay.half_life_ms is not None:
+            at_ms += decay.too_far_ahead(landmark, now_ms) * decay.half_life_ms
         counts = [
             block.counters[index] >> landmark - block.landmark
             for block, index in zip(mine.blocks, mine.indexes, strict=True)
@@ -283,7 +282,7 @@ class TrendCounting:
             if own > count and total + own - count > BLOCK_SUM_MAX:
                 raise OutOfRange(
                     "out_of_range",
-                    f"{amount} would take what this agent counted in one block of its sketch "
+                    f"{amount} would raise one block of this agent's sketch "
                     f"beyond {BLOCK_SUM_MAX} (2^62 - 1)",
                     field="add",
                 )

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import idempotency_record
 from agent.crdt.cell import SlotGroup, Value
-from agent.crdt.slot import Kind, key_in, prefix_of_key, slot_of_key
+from agent.crdt.slot import Kind, key_in, prefix_of_key
 from agent.crdt.space import NO_SHAPE, Space, encode_space
 from agent.errors import Malformed
 
 # Of so many generations of a board in a row the records stand together: a board that is reset each
 # day gets there after 179 years. Frozen: all agents of a ring go by it.
 KEYS_GENERATIONS = 2**16
-_BUCKET_BYTES = 4  # behind the key in the slot of a compensation
 
 
 def keys_generation(generation: int) -> int:
@@ -60,12 +59,6 @@ def _spaces_near(board: str, bucket: int, generation: int) -> tuple[bytes, ...]:
     return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
 
 
-def compensation_slot(key: bytes, inc: int, at_ms: int) -> bytes:
-    """The slot of the compensation of one record: of a key, an incarnation and a bucket."""
-    bucket = at_ms // RECORD_BUCKET_MS % 2**32  # a faulty agent's time may be below zero
-    return slot_of_key(Kind.COMPENSATION, key + bucket.to_bytes(_BUCKET_BYTES), inc)
-
-
 class Keyed(NamedTuple):
     """A key that was counted for a member, by one incarnation.
 
@@ -89,8 +82,6 @@ def key_and_incarnation(slot: bytes) -> tuple[str | None, int | None]:
         key, inc = key_in(slot)
     except Malformed:
         return None, None
-    if slot[0] == Kind.COMPENSATION:
-        key = key[:-_BUCKET_BYTES]
     return key.decode(errors="backslashreplace"), inc
 
 
@@ -98,7 +89,7 @@ def keyed_of(
     space: bytes,
     board: str,
     records: Iterable[tuple[bytes, Value]],
-    compensations: Container[bytes],
+    compensations: Iterable[bytes],
     amount: Callable[[int], int],
 ) -> list[Keyed]:
     """The keys that were counted in one window.
@@ -107,6 +98,7 @@ def keyed_of(
         records: cells of the member's records. compensations: the slots of its compensations in the
             window. amount: what an entry added, from the number in its record.
     """
+    taken_out = {key_and_incarnation(slot) for slot in compensations}
     keys = []
     for slot, value in records:
         record, (key, inc) = idempotency_record.unpack(value), key_and_incarnation(slot)
@@ -114,6 +106,6 @@ def keyed_of(
             continue
         for effect in record.effects:
             if idempotency_record.space_of(board, record.generation, effect) == space:
-                voided = compensation_slot(key_in(slot)[0], inc, record.at_ms) in compensations
+                voided = (key, inc) in taken_out
                 keys.append(Keyed(key, record.at_ms, inc, amount(effect.amount), voided))
     return sorted(keys, key=lambda keyed: (keyed.at_ms, keyed.key, keyed.inc))

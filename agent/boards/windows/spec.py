@@ -113,19 +113,19 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         if not is_zone(spec.zone):
             raise Malformed(
                 f"{field}.zone: {spec.zone[:80]!r} is not a time zone of the IANA database",
-                hint="for example UTC, Europe/Berlin or America/New_York; case matters",
+                hint="for example UTC, Europe/Berlin or America/New_York; names are case-sensitive",
             )
     elif spec.zone != "UTC":
         raise Malformed(
-            f"{field}.zone: does not go with {spec.name!r}",
+            f"{field}.zone: not allowed for {spec.name!r}",
             hint="hours, days, weeks, months and sliding windows have a zone",
         )
     for name, value in (("grace", spec.grace), ("keep", spec.keep)):
         if value is not None and kind in ("all", "last"):
             hint = "it never closes" if kind == "all" else "its buckets are kept as long as needed"
-            raise Malformed(f"{field}.{name}: does not go with {spec.name!r}", hint=hint)
+            raise Malformed(f"{field}.{name}: not allowed for {spec.name!r}", hint=hint)
     if not spec.certify and kind in ("all", "last"):
-        raise Malformed(f"{field}.certify: does not go with {spec.name!r}", hint="it never closes")
+        raise Malformed(f"{field}.certify: not allowed for {spec.name!r}", hint="it never closes")
     grace = _duration(spec.grace, _GRACE_MS, 0, _GRACE_MS_MAX, f"{field}.grace")
     keep = _duration(spec.keep, _KEEP_MS.get(kind, 0), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
     start, end = _bounds(spec, field, kind == "season")
@@ -157,8 +157,7 @@ def _duration(text: str | None, default: int, least: int, most: int, field: str)
     if not least <= ms <= most:
         raise Malformed(
             f"{field}: {text} is outside {duration_text(least)}..{duration_text(most)}",
-            hint="leave it out for the default"
-            + (f", {duration_text(default)}" if default else ""),
+            hint="omit it to use the default" + (f", {duration_text(default)}" if default else ""),
         )
     return None if ms == default else duration_text(ms)
 
@@ -169,7 +168,7 @@ def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str
         for name, value in (("start", spec.start), ("end", spec.end)):
             if value is not None:
                 raise Malformed(
-                    f"{field}.{name}: does not go with {spec.name!r}",
+                    f"{field}.{name}: not allowed for {spec.name!r}",
                     hint="only a season has a start and an end",
                 )
         return None, None
@@ -177,7 +176,7 @@ def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str
     if end_ms <= start_ms:
         raise Malformed(
             f"{field}.end: {rfc3339(end_ms)} is not after {field}.start, {rfc3339(start_ms)}",
-            hint="the end is the first time that no longer belongs to the season",
+            hint="the end of a season is exclusive",
         )
     return rfc3339(start_ms), rfc3339(end_ms)
 
@@ -185,7 +184,7 @@ def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str
 def _time(text: str | None, field: str) -> int:
     hint = "RFC 3339 with an offset, for example 2026-11-30T13:00:00Z"
     if text is None:
-        raise Malformed(f"{field}: missing; a season has a start and an end", hint=hint)
+        raise Malformed(f"{field}: missing; a season requires a start and an end", hint=hint)
     try:
         # The greatest time as the clock's: a season may begin at any time.
         ms = time_ms(text, TIME_MS_MAX, field)
