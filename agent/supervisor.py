@@ -23,6 +23,7 @@ import structlog
 
 from agent.config import EMBEDDED, Config, load
 from agent.errors import ConfigError, StoreError
+from agent.gossip.ring_secret import read_secrets
 from agent.node import prepare, run_agent
 from agent.ranks.embedded import EmbeddedValkey
 from agent.shards import config_of
@@ -51,6 +52,7 @@ def run(path: Path) -> int:
     if len(config.served) == 1:
         run_agent(config_of(config, config.served[0]))
         return 0
+    read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
     with locked(config.agent.data_dir) as lock:
         return _run_shards(config, lock)
 

@@ -8,12 +8,15 @@ made the first, then the old one is taken out.
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import hmac
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from agent.errors import ConfigError
+from agent.text_files import TextFileError, decode_text
 
 LOOK_AGAIN_S = 1.0  # at the file of the secrets
 SECRET_BYTES_MIN = 16
@@ -39,18 +42,34 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     """Read the ring's secrets; empty lines and those that begin with `# ` are skipped.
 
     Raises:
-        ConfigError: unreadable, no secret or too many, or one shorter than 16 bytes.
+        ConfigError: unreadable, no secret or too many, one shorter than 16 bytes, or a line that
+            could be either a comment or a secret.
     """
     try:
-        lines = path.read_bytes().splitlines()
+        content = path.read_bytes()
     except OSError as error:
         raise ConfigError(
             "ring.secret_file",
             f"{path} can't be read: {error.strerror}",
             hint="umask 077; openssl rand -hex 32 > ring.secret, and the same file for every agent",
         ) from error
-    texts = (line.strip() for line in lines if not line.startswith(b"# "))
-    secrets = tuple(dict.fromkeys(line for line in texts if line))
+    with suppress(TextFileError):  # a secret may be raw bytes
+        content = decode_text(content, str(path)).encode()
+    stripped = (line.removeprefix(codecs.BOM_UTF8).strip() for line in content.splitlines())
+    lines = {
+        number: line
+        for number, line in enumerate(stripped, 1)
+        if line not in (b"", b"#") and not line.startswith(b"# ")
+    }
+    for number, line in lines.items():
+        if len(lines) > 1 and _resembles_comment(line):
+            raise ConfigError(
+                "ring.secret_file",
+                f"line {number} of {path} could be either a comment or a secret",
+                hint="start comments with '# '; earlier versions used this line as a secret, so"
+                " rotate it first in a running ring (docs/operations/upgrade.md)",
+            )
+    secrets = tuple(dict.fromkeys(lines.values()))
     if not 0 < len(secrets) <= SECRETS_MAX:
         raise ConfigError(
             "ring.secret_file",
@@ -63,6 +82,11 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
             f"{path} holds a secret of {shortest} bytes, {SECRET_BYTES_MIN} are needed",
         )
     return secrets
+
+
+def _resembles_comment(line: bytes) -> bool:
+    """Whether a line is `#` followed by several words, or a separator such as `#-----`."""
+    return line.startswith(b"#") and (len(line.split()) > 1 or not line.strip(b"#-=*"))
 
 
 class Secrets:

@@ -1,0 +1,32 @@
+"""The supervisor as PID 1, where it reaps processes that it did not start."""
+
+import subprocess
+import sys
+
+SCRIPT = """
+import os, time
+from agent.supervisor import _Child, _Processes
+
+orphan = os.fork()
+if not orphan:
+    os._exit(1)
+
+def leave_once_orphan_is_reaped():
+    try:
+        while True:
+            os.kill(orphan, 0)
+            time.sleep(0.01)
+    except ProcessLookupError:
+        return True
+
+processes = _Processes(os.open(os.devnull, os.O_RDONLY))
+processes.start(_Child("shard 0", leave_once_orphan_is_reaped))
+raise SystemExit(processes.watch())
+"""
+
+
+def test_unknown_child_is_reaped_and_ignored():
+    result = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, check=False)
+    assert result.returncode == 0, result.stderr
+    assert b"process_ended" in result.stdout
+    assert b"process_died" not in result.stdout
