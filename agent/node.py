@@ -103,6 +103,9 @@ def prepare(config: Config, path: Path) -> None:
     _configure_logging(config.agent.log_level)
     for event, detail in config.warnings:
         log.warning(event, detail=detail)
+    if config.advertises_wildcard:
+        hint = "set ring.advertise to a URL that peers can reach before adding another agent"
+        log.warning("advertise_missing", url=config.advertise, hint=hint)
     with_password = path if "@" in config.redis.url else None
     for file in exposed((config.ring.secret_file, config.auth.tokens_file, with_password)):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
@@ -178,7 +181,9 @@ async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
     runner = web.ServerRunner(server)
     stack.push_async_callback(runner.cleanup)
     await runner.setup()
-    await web.SockSite(runner, listening, shutdown_timeout=SHUTDOWN_S, backlog=LISTEN_BACKLOG).start()
+    await web.SockSite(
+        runner, listening, shutdown_timeout=SHUTDOWN_S, backlog=LISTEN_BACKLOG
+    ).start()
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
     server.tell("joining the ring")
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))
@@ -471,10 +476,17 @@ def build_collector(
         follows = status.phase == Phase.FOLLOWING and status.lsn >= lsn
         return follows or status.phase == Phase.WAITING  # another agent fills this Redis
 
+    confirmed_ms = _confirmed_time(peers, clock)
+
+    def retention_ms() -> int | None:
+        # An agent that wrongly believes it is alone would expire data for the whole ring.
+        isolated = len(peers.state.ring.agents) <= 1 and peers.awaited_seeds()
+        return None if isolated else confirmed_ms()
+
     collector = Collector(
         queue=peers.queue,
         readers=_open_readers(stack, peers),
-        confirmed_ms=_confirmed_time(peers, clock),
+        confirmed_ms=retention_ms,
         interval_s=peers.config.keeping.interval_s,
         shown=shown,
     )
@@ -494,6 +506,7 @@ def build_certifier(
         promises=lambda: confirmed_ms() is not None,
         fetch=calls.fetch,
         interval_s=peers.config.keeping.interval_s,
+        awaited_seeds=peers.awaited_seeds,
         has_shards=peers.config.ring.shards > 1,
     )
     return certifier, calls

@@ -238,6 +238,13 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
         return NotFound(
             "not_certified", f"{requested.window} is open, and takes entries until {closes}"
         )
+    seeds = call.services.peers.awaited_seeds()
+    if seeds and requested.final.override is None:
+        return NotFound(
+            "not_certified",
+            f"{requested.window} is {stage}; waiting for seeds {', '.join(seeds)}",
+            hint="restore connectivity, or remove obsolete URLs from ring.seeds and restart",
+        )
     waiting = waits(requested.space, requested.final, state)
     if requested.empty and not requested.final.digests:
         older = requested.generation

@@ -2,7 +2,8 @@
 
 An alarm has a name, and a sentence that says what is wrong and then what to do. It is raised while
 the condition lasts. An incident, which can't be undone, is reported for a day. To add an alarm: its
-name in `AlarmName` (agent/gossip/incidents.py), its sentence in `alarms`, a row in docs/metrics.md.
+name in `AlarmName` (agent/gossip/incidents.py), its sentence in `alarms`, a row in
+docs/operations/monitoring.md.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
             f"this agent and {', '.join(diverged)} have the same writes and different cells:"
             " 'tallyring audit' names them"
         )
-    sentences |= _of_clock(services)
+    sentences |= _of_clock(services) | _of_ring(services)
     redis_off_ms = services.projector.server_clock.off_ms
     if redis_off_ms:
         sentences["redis_clock"] = (
@@ -100,6 +101,39 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             " entries, and refuses reads of ranks: more shards or machines would help"
         )
     return sentences | _of_memory(services.projector.memory, who)
+
+
+def _of_ring(services: Services) -> dict[AlarmName, str]:
+    sentences: dict[AlarmName, str] = {}
+    peers, config = services.peers, services.config
+    names = [peer.name for peer in peers.others()]
+    if names and config.advertises_wildcard:
+        sentences["advertise_missing"] = (
+            f"this agent advertises {config.advertise}, which peers on other machines cannot"
+            " reach; set ring.advertise and restart"
+        )
+    seeds = [
+        url
+        for url in peers.awaited_seeds()
+        if url in peers.links and peers.links[url].state != "ok"
+    ]
+    if seeds:
+        sentences["seeds_unreachable"] = (
+            f"no peer has responded at {', '.join(seeds)}, so final standings are not certified;"
+            " restore connectivity, or remove obsolete URLs from ring.seeds and restart"
+        )
+    mismatches = [
+        f"{name} ({', '.join(zones)})"
+        for name, (_, zones) in sorted(peers.differing_zones.items())
+        if zones and name in names
+    ]
+    if mismatches:
+        sentences["tzdata_differs"] = (
+            f"time zone rules differ between this agent and {', '.join(mismatches)}, so entries"
+            " can count in different windows; install the same tzdata package on every agent and"
+            " restart"
+        )
+    return sentences
 
 
 def _of_clock(services: Services) -> dict[AlarmName, str]:

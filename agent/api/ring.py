@@ -93,6 +93,7 @@ class RingAgentAnswer(msgspec.Struct):
     region: str
     url: str
     version: str
+    features: list[str]
     status: str
     incarnations: list[str]
     boot: int
@@ -388,6 +389,7 @@ def _member(
     return answer_from(
         RingAgentAnswer,
         member,
+        features=sorted(member.features),
         status=member.status.name.lower(),
         incarnations=[f"{inc:x}" for inc in member.incs],
         boot=state.boot.number if member.name == state.agent else max(boots, default=0),

@@ -21,6 +21,8 @@ kept, and the older one is in force until these agents have certified the newer 
     f agent              (version, number, digest and hash, or empty: thawed)
     o version agent      (1, ms, [without, reason, by])
     Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards
+    Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
+                         agents store and forward this mark, and skip it as unreadable
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from agent.limits import BODY_BYTES_MAX
 DIGEST_BYTES = 32
 HASH_BYTES = 32
 VERSION_BYTES = 4
+OMITTED = "!"  # never part of an agent name
 FINAL_KINDS = frozenset({Kind.DIGEST, Kind.FROZEN, Kind.OVERRIDE, Kind.CERTIFICATE})
 PASSING_KINDS = frozenset({Kind.DIGEST, Kind.FROZEN})
 """The kinds of cells that are deleted once the window is collected."""
@@ -123,13 +126,14 @@ class Final:
     """Everything said about one window's final; `take` adds a cell.
 
     digests, frozen: by agent. overrides, certificates: by (version, agent); of a certificate also
-    the time at which its agent has certified it.
+    the time at which its agent has certified it. omissions: (version, omitted agent).
     """
 
     digests: dict[str, Said] = field(default_factory=dict)
     frozen: dict[str, Said] = field(default_factory=dict)
     overrides: dict[tuple[int, str], Override] = field(default_factory=dict)
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
+    omissions: set[tuple[int, str]] = field(default_factory=set)
 
     def take(self, slot: bytes, value: Value) -> None:
         """Take over one cell; pass over one of another kind or an unreadable one."""
@@ -143,6 +147,9 @@ class Final:
             return
         version = int.from_bytes(slot[1 : 1 + VERSION_BYTES])
         name = slot[1 + VERSION_BYTES :].decode(errors="replace")
+        if kind == Kind.CERTIFICATE and name.startswith(OMITTED):
+            self.omissions.add((version, name.removeprefix(OMITTED)))
+            return
         content = body.unpack(value[2])
         if kind == Kind.OVERRIDE:
             match content:
@@ -184,13 +191,31 @@ class Final:
 
     @property
     def conflict(self) -> bool:
-        """Whether agents have certified different finals as the newest version.
+        """Whether the newest version has different certificates, or omits an agent with entries.
 
         Of an older version that is history: a revision has made one of them.
         """
         certified = {certificate[:2] for _, certificate in self.certificates.values()}
         newest = max((version for version, _ in certified), default=0)
-        return sum(version == newest for version, _ in certified) > 1
+        incomplete = any(version == newest for version, _ in self.omissions)
+        return incomplete or sum(version == newest for version, _ in certified) > 1
+
+    def omits(self, certificate: Certificate, agent: str) -> bool:
+        """Whether a certificate was made without an agent that no override excluded."""
+        overrides = [
+            each for each in self.overrides.values() if each.version == certificate.version
+        ]
+        if certificate.version and not overrides:
+            return False  # the override has not been replicated here yet
+        if any(agent in override.without for override in overrides):
+            return False
+        if isinstance(certificate.agents, tuple):
+            return agent not in certificate.agents
+        # The names did not fit into the certificate, but each of those agents froze its hash.
+        signers = [
+            name for name, mark in self.frozen.items() if mark.said.endswith(certificate.hash)
+        ]
+        return len(signers) >= certificate.agents and agent not in signers
 
     @property
     def hashes(self) -> frozenset[bytes]:

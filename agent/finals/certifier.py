@@ -46,7 +46,7 @@ from agent.finals.steps import (
     next_action,
     waits,
 )
-from agent.replica.final_marks import MakeHashKey
+from agent.replica.final_marks import MakeHashKey, MarkOmission
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -107,6 +107,8 @@ class Certifier:
         promises: whether this agent may publish anything now: its clock is right.
         fetch: gets chunks of finals from peers.
         interval_s: how often to look when nothing wakes it.
+        awaited_seeds: returns the seeds that may be unknown agents. Only an override is certified
+            while there are any.
         has_shards: whether the ring has other shards.
     """
 
@@ -118,11 +120,13 @@ class Certifier:
         fetch: Fetch,
         interval_s: float,
         *,
+        awaited_seeds: Callable[[], Sequence[str]] = tuple,
         has_shards: bool = False,
     ) -> None:
         self._queue = queue
         self._readers = readers
         self._promises = promises
+        self._awaited_seeds = awaited_seeds
         self._interval_s = interval_s
         self._has_shards = has_shards
         self._copies = Copies(queue, readers, fetch)
@@ -153,6 +157,7 @@ class Certifier:
             for row in outcome.rows:
                 if row[0] == MARKS_SPACE and row[2][0] in FINAL_KINDS:
                     self._look_again(row[1])
+                    self._late_due |= row[2][0] == Kind.OVERRIDE
         watched = _watched(commit.state)
         if any(now is not before for now, before in zip(watched, self._seen, strict=True)):
             self._seen = watched
@@ -236,9 +241,26 @@ class Certifier:
         if self._late_due and time.monotonic() >= self._late_at:
             self._late_due, self._late_at = False, time.monotonic() + LATE_EVERY_S
             await self._copies.list_late()
+            await self._mark_omissions()
         for space in await self._copies.drop_unreadable():
             self._look_again(space)
         self.counts.scans = self._copies.scans
+
+    async def _mark_omissions(self) -> None:
+        """Record each active agent whose entries are missing from a certificate that omits it."""
+        ring = self._queue.state.ring
+        for space, late in list(self._copies.late.items()):
+            writers = [agent.name for agent in ring.active() if late.writers & {*agent.incs}]
+            if not writers:
+                continue
+            final = await self._readers.read(partial(final_in, space=space))
+            certificate = final.in_force
+            if certificate is None or certificate.hash != self._copies.compared_hash(space):
+                continue
+            for name in writers:
+                is_marked = (certificate.version, name) in final.omissions
+                if not is_marked and final.omits(certificate, name):
+                    await self._queue.submit(MarkOmission(space, certificate.version, name))
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
@@ -285,13 +307,14 @@ class Certifier:
         """Take the next step of one window; returns whether another may follow at once."""
         window = self._pending.setdefault(space, PendingWindow())
         self._check_conflict(space, final)
+        seeds = self._awaited_seeds() if final.override is None else ()
         action = next_action(
             space,
             window,
             final,
             held,
             state,
-            promises=self._promises(),
+            promises=self._promises() and not seeds,
             has_shards=self._has_shards,
         )
         window.fetching = isinstance(action, FetchRows)

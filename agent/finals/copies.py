@@ -25,7 +25,15 @@ from agent.boards.final_rows import (
 )
 from agent.boards.finals import Certificate
 from agent.boards.windows.retention_marks import window_fields
-from agent.finals.standings import LateList, Ordered, Pace, Summed, differences, summed
+from agent.finals.standings import (
+    LateList,
+    Ordered,
+    Pace,
+    Summed,
+    differences,
+    entry_writers,
+    summed,
+)
 from agent.finals.steps import Copied, CopyStandings
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.state import State
@@ -151,6 +159,10 @@ class Copies:
         if hashes - set(kept):
             await self._queue.submit(DeleteFinalChunks(space, tuple(sorted(kept))))
 
+    def compared_hash(self, space: bytes) -> bytes:
+        """The hash of the final standings that `late[space]` was computed from."""
+        return self._listed[space][0]
+
     async def list_late(self) -> None:
         """Compare live standings with their finals, where they have changed since.
 
@@ -205,7 +217,8 @@ def _read_late(
     if not _in_force(snapshot, held):
         return None
     rows = rows_of(snapshot, held.space, held.hash)
-    return differences(snapshot, placed, state, rows, Pace())
+    writers_of = partial(entry_writers, snapshot, held.space)
+    return differences(snapshot, placed, state, rows, Pace(), writers_of)
 
 
 def last_chunk(members: int, chunk_rows: int) -> int:

@@ -23,11 +23,13 @@ from agent.boards.final_rows import (
     standing_digest,
 )
 from agent.boards.rules.base import Standing
+from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.replica.state import State
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 1_000
 LATE_SHOWN_MAX = 1_000
+WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of likes
 
 
 PACE_TIMES = 1.0  # after a page, a rest as long as so many times what it took
@@ -158,11 +160,15 @@ class Late(NamedTuple):
 
 
 class LateList(NamedTuple):
-    """The members whose live scores differ from a final: their number, and the first by name."""
+    """The members whose live scores differ from a final: their number, and the first by name.
+
+    writers: the incarnations that wrote entries for those members.
+    """
 
     members: int
     shown: tuple[Late, ...]
     lsn: int
+    writers: frozenset[int] = frozenset()
 
 
 NOTHING_LATE = LateList(0, (), 0)
@@ -174,6 +180,7 @@ def differences(
     state: State,
     rows: Iterable[FinalRow],
     pace: Paced,
+    writers_of: Callable[[bytes], Iterable[int]] = lambda _member: (),
 ) -> LateList:
     """Compare the live standings of a window with the rows of its final.
 
@@ -193,6 +200,7 @@ def differences(
             if at % PAGE_CELLS == 0:
                 pace()
         changed: list[Late] = []
+        writers: set[int] = set()
         count = 0
         for name, standing in standings(snapshot, placed, state, pace):
             was = db.execute("SELECT score FROM rows WHERE member = ?", (name,)).fetchone()
@@ -201,6 +209,7 @@ def differences(
             if score == standing.score or hides(name):
                 continue
             count += 1
+            writers.update(writers_of(name))
             if len(changed) < LATE_SHOWN_MAX:
                 changed.append(Late(name, score, standing.score, standing.reached_ms))
         gone = db.execute("SELECT member, score FROM rows ORDER BY member").fetchall()
@@ -208,4 +217,13 @@ def differences(
     absent = [Late(name, score, None, None) for name, score in gone if not hides(name)]
     count += len(absent)
     shown = sorted(changed + absent)[:LATE_SHOWN_MAX]
-    return LateList(count, tuple(shown), snapshot.newest_lsn)
+    return LateList(count, tuple(shown), snapshot.newest_lsn, frozenset(writers))
+
+
+def entry_writers(snapshot: SqliteSnapshot, space: bytes, member: bytes) -> Iterator[int]:
+    """Yield the incarnations that wrote a member's entries; later adjustments are not entries."""
+    for row in snapshot.rows_of_member(space, member, WRITER_CELLS_MAX):
+        if row.slot[0] in KINDS_OF_REPLICA:
+            yield int.from_bytes(row.slot[1:9])  # an import changes the stamp, but not the slot
+        elif row.slot[0] not in (Kind.COMPENSATION, Kind.RETRACTION):
+            yield row.inc

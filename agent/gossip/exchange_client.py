@@ -13,6 +13,7 @@ from agent.gossip.client import Client, unpack_reply
 from agent.gossip.frame import Call, Kind, pack_call
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
 from agent.replica import exchange
 from agent.replica.admission import CopyRuns, Removed, check_process, consequence_of
@@ -91,7 +92,8 @@ class ExchangeClient:
 
     async def _ask(self, link: PeerConnection) -> tuple[Request, Reply]:
         """Send one request; its reply is of the expected agent."""
-        request, payload = await self._request(link)
+        zones = self._unsent_zones(link)
+        request, payload = await self._request(link, zones)
         try:
             frame = await self._client.call(link, self._peers.secrets.current(), payload)
         except ExchangeRefused as error:
@@ -99,7 +101,13 @@ class ExchangeClient:
             raise
         reply = await unpack_reply(frame)
         self._check_sender(link, reply)
+        if zones is not None or link.boot != reply.sender.boot:
+            link.boot, link.zones_sent = reply.sender.boot, zones
         return request, reply
+
+    def _unsent_zones(self, link: PeerConnection) -> ZoneReport | None:
+        report = zone_report(self._peers.state.catalog, self._peers.now_ms() // PERIOD_MS)
+        return None if report == link.zones_sent else report
 
     def _check_sender(self, link: PeerConnection, reply: Reply) -> None:
         """Refuse the reply of an agent that is not the expected one, or of an older process."""
@@ -120,7 +128,9 @@ class ExchangeClient:
             case CopyRuns(inc, url):
                 peers.met_copy(inc, url)
 
-    async def _request(self, link: PeerConnection) -> tuple[Request, bytes]:
+    async def _request(
+        self, link: PeerConnection, zones: ZoneReport | None
+    ) -> tuple[Request, bytes]:
         peers = self._peers
         me, view, times = peers.me(), peers.view(link.log), peers.state.times_at(peers.now_ms())
         number, ring = peers.next_number(), peers.config.ring.name
@@ -129,7 +139,7 @@ class ExchangeClient:
         def build(snapshot: exchange.LogSnapshot, view: PeerView = view) -> tuple[Request, bytes]:
             request = exchange.build_request(snapshot, me, link.log, view, times, self._limits)
             request = replace(request, root=0 if dropping else request.root, alarms=alarms)
-            body = wire.pack_request(request)
+            body = wire.pack_request(request, zones)
             return request, pack_call(Call(Kind.EXCHANGE, ring, number, me, body))
 
         try:

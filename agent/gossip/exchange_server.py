@@ -15,6 +15,7 @@ from agent.gossip import frame, proof, wire
 from agent.gossip.frame import Call, Kind
 from agent.gossip.peer_call import CONTENT_TYPE
 from agent.gossip.peers import Peers
+from agent.gossip.zone_check import differing_zones
 from agent.replica import exchange
 from agent.replica.admission import Callers, confirmation, is_copy
 from agent.replica.exchange import NO_BOOT, ChunkLimits
@@ -130,6 +131,9 @@ class ExchangeServer:
         name = request.sender.agent
         peers.joining.pop(name, None)  # it has read its snapshot
         view = peers.heard_request(request)
+        if (report := wire.read_zones(call)) is not None:
+            zones = await asyncio.to_thread(differing_zones, report)
+            peers.differing_zones[name] = request.sender.boot, zones
         await peers.check_reader(name, request.cursor)
         push = exchange.push_to_join(request, peers.me())
         if push is not None:

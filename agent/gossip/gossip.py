@@ -7,6 +7,7 @@ packing and reading run on the readers' threads.
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 
 import structlog
@@ -20,6 +21,7 @@ from agent.gossip.exchange_client import ExchangeClient
 from agent.gossip.peer_connection import DOWN_S, SUSPECT_S, PeerConnection
 from agent.gossip.peers import Peers
 from agent.replica.exchange import ChunkLimits
+from agent.replica.features import FEATURES
 from agent.replica.membership import Ring
 from agent.replica.ring_changes import CaughtUp
 from agent.replica.state import State
@@ -44,14 +46,12 @@ class Gossip:
         self._queue = peers.queue
         self._now_ms = peers.now_ms
         self._random = random
-        self._seeds = {url for seed in peers.config.ring.seeds if (url := seed.rstrip("/"))}
-        self._seeds_met: set[str] = set()
+        self._seeds = peers.seeds
         # Peers that fail must not take the places of those that answer.
         self._in_flight = asyncio.Semaphore(self._settings.in_flight_max)
         self._failing_in_flight = asyncio.Semaphore(max(1, self._settings.in_flight_max // 4))
         self._poke_at: asyncio.TimerHandle | None = None
         self._new_links = asyncio.Event()
-        self._own_urls = {peers.config.advertise}
         self._ring: Ring | None = None  # as of the newest commit
         self._calling = ExchangeClient(peers, client, limits)
 
@@ -73,25 +73,25 @@ class Gossip:
                 await is_set_within(self._new_links, pause_s)
 
     async def _check_own_state(self) -> None:
-        """Note when this agent has caught up, and correct the address that the ring has for it."""
+        """Note when this agent has caught up, and correct its membership record."""
         state, peers = self._queue.state, self._peers
         try:
-            peers.unmet_seeds = self._seeds - self._seeds_met - self._own_urls
-            # All agents may have one list of seeds.
-            founds_ring = self._seeds <= {peers.config.advertise}
             if state.has_caught_up(
-                peers.logs_read(), founds_ring=founds_ring, met_seeds=not peers.unmet_seeds
+                peers.logs_read(),
+                founds_ring=not self._seeds.urls,
+                met_seeds=not self._seeds.unreached,
             ):
                 await self._queue.submit(CaughtUp())
             me = state.ring.agents.get(state.agent)
-            if me is None or me.url in self._own_urls or me.status != Status.ACTIVE:
+            if me is None or me.status != Status.ACTIVE or "fork" in self._queue.refusing_clients:
                 return
             link = peers.links.get(me.url)
-            if (
-                link is not None
-                and (link.failures or link.exchanges)
-                and "fork" not in (self._queue.refusing_clients)
-            ):
+            if me.url in self._seeds.own_urls:
+                # An older record can win the merge after a restore, and an older agent drops the
+                # features when it changes the URL.
+                if me.features != FEATURES:
+                    await self._queue.submit(replace(peers.announcement(), url=me.url))
+            elif link is not None and (link.failures or link.exchanges):
                 logger.warning("own_address_corrected", former_url=me.url)
                 await self._queue.submit(peers.announcement())
         except (Refused, Indefinite) as error:  # the writer is busy or fails: the next look does it
@@ -112,14 +112,14 @@ class Gossip:
             for link in self._peers.links.values()
             if link.url in names
         )
-        met = set() if alone else self._seeds_met
-        for url in self._seeds - state.ring.former_urls() - met:
+        met = set() if alone else self._seeds.reached
+        for url in self._seeds.urls - state.ring.former_urls() - met:
             names.setdefault(url, "")
         me = state.ring.agents.get(state.agent)
         if me is not None:  # another agent may answer there: see _check_own_state
             names.setdefault(me.url, "")
         # A name for several agents, a load balancer's say, leads elsewhere at the next call.
-        for url in {self._peers.config.advertise} if alone else self._own_urls:
+        for url in {self._peers.config.advertise} if alone else self._seeds.own_urls:
             names.pop(url, None)
         self._peers.links = {
             url: self._peers.links.get(url) or PeerConnection(url, name, began=now)
@@ -152,7 +152,7 @@ class Gossip:
 
     def _ring_changed(self, state: State) -> None:
         """Connect to new agents soon."""
-        known = self._peers.links.keys() | self._own_urls
+        known = self._peers.links.keys() | self._seeds.own_urls
         if any(agent.url not in known for agent in state.ring.active()):
             self._new_links.set()
 
@@ -174,13 +174,13 @@ class Gossip:
                     logger.warning("exchange_works_again", peer=link.name or link.url)
                     link.logged_error = ""
                 link.succeeded(loop.time(), self._now_ms())
-                if link.url in self._seeds and link.name in self._queue.state.ring.agents:
-                    self._seeds_met.add(link.url)
+                if link.url in self._seeds.urls and link.name in self._queue.state.ring.agents:
+                    self._seeds.reached.add(link.url)
                 if more:
                     link.due.set()  # after others had their turn
             except ExchangeRefused as error:
                 if error.reason == "self" and error.proven:
-                    self._own_urls.add(link.url)
+                    await self._seeds.reached_self(link.url)
                 self._failed(link, error)
             except DamagedCell as error:
                 self._peers.found_damage(error.key)

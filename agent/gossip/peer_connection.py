@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 
 from agent.errors import ExchangeRefused, TallyringError
 from agent.gossip.peer_call import Endpoint
-from agent.replica.exchange import Chunk, Cursor
+from agent.gossip.zone_check import ZoneReport
+from agent.replica.exchange import Boot, Chunk, Cursor
 
 SUSPECT_S = 5.0
 DOWN_S = 30.0
@@ -44,6 +45,7 @@ class PeerConnection(Endpoint):
         others lag.
     told_ms: when it told that.
     alarms: what is wrong with the service of its region, as its last request told.
+    boot, zones_sent: its process that last replied, and the zone report that this process has.
     diverged: how often in a row it claimed the same writes as I and had other cells.
     logged_error: why calls fail, as it was logged last; empty once one succeeded again.
     knows_removal: whether it has refused this agent as a removed one.
@@ -61,6 +63,8 @@ class PeerConnection(Endpoint):
     behind: Mapping[str, int] = field(default_factory=dict)
     told_ms: int | None = None
     alarms: Sequence[str] = ()
+    boot: Boot | None = None
+    zones_sent: ZoneReport | None = None
     diverged: int = 0
     log_read: int = 0
     rows_left: int | None = None

@@ -20,8 +20,10 @@ from agent.errors import Conflict, Forbidden
 from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
+from agent.gossip.seeds import Seeds
 from agent.replica.admission import RESEED, gives_way
 from agent.replica.exchange import (
+    Boot,
     Cursor,
     PeerView,
     Reply,
@@ -81,7 +83,9 @@ class Peers:
         starts_ms = () if token is None else token.starts
         self._restarts.check(config.name, [ms / 1_000 for ms in starts_ms])
         self.joining: dict[str, Joiner] = {}
-        self.unmet_seeds: set[str] = set()  # that have not answered since this process began
+        self.seeds = Seeds(config)
+        # By peer: the process that last reported its time zones, and those that differ here.
+        self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
         # Whether cells are being dropped here: then the fingerprint of all says nothing.
         self.dropping: Callable[[], bool] = lambda: False
         self._views: LRUCache[int, PeerView] = LRUCache(VIEWS_MAX)
@@ -201,6 +205,9 @@ class Peers:
         return self._keep(log, heard_reply(self.view(log), request, reply))
 
     def _met(self, sender: Sender) -> None:
+        zones = self.differing_zones.get(sender.agent)
+        if zones is not None and zones[0] != sender.boot:  # restarted, possibly with other tzdata
+            del self.differing_zones[sender.agent]
         if sender.agent in self.queue.state.ring.agents:
             self._restarts.heard(sender, asyncio.get_running_loop().time())
 
@@ -250,7 +257,11 @@ class Peers:
         """
         read = self.logs_read()
         names = [agent.name for agent in self.others() if agent.name not in read]
-        return names or sorted(self.unmet_seeds)
+        return names or sorted(self.seeds.unreached)
+
+    def awaited_seeds(self) -> list[str]:
+        """The seeds that must respond before this agent certifies final standings."""
+        return self.seeds.awaited(self.state.ring)
 
     def logs_read(self) -> set[str]:
         """The agents whose logs were read to the end since this process began."""

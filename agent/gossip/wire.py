@@ -5,6 +5,7 @@
                     now_ms]
     request = [digest, base, vv, known, cursor, push, to_boot, root]
               | alarms     at the end, where there are some: [sentence, ...]
+              | zones      after alarms, when new to the peer: [period, [[zone, checksum], ...]]
     reply   = [sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind]
     vv      = [inc, seq, inc, seq, ...]: with a base only what is new since it
     cursor  = [log, lsn]     to_boot = [number, nonce]
@@ -30,6 +31,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+
 from agent.crdt.cell import Row
 from agent.crdt.member_status import Status
 from agent.gossip.frame import (
@@ -47,6 +50,7 @@ from agent.gossip.frame import (
     text,
     unpack,
 )
+from agent.gossip.zone_check import PERIOD_MAX, ZoneReport
 from agent.limits import (
     BODY_BYTES_MAX,
     INT64_MAX,
@@ -66,7 +70,7 @@ ALARMS_MAX = 10
 ALARM_LENGTH_MAX = 2_000
 
 
-def pack_request(request: Request) -> list[Any]:
+def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]:
     """Pack the body of an exchange's call."""
     parts = [
         request.digest,
@@ -78,6 +82,8 @@ def pack_request(request: Request) -> list[Any]:
         request.to_boot,
         request.root,
     ]
+    if zones is not None:
+        return [*parts, list(request.alarms), zones]
     return [*parts, list(request.alarms)] if request.alarms else parts
 
 
@@ -100,6 +106,15 @@ def read_request(call: Call) -> Request:
         root=integer(root, "root", INT64_MIN),
         alarms=_read_alarms(call.body[8]) if len(call.body) > 8 else (),
     )
+
+
+def read_zones(call: Call) -> ZoneReport | None:
+    """Return a request's zone report, if it has a valid one. It never fails an exchange."""
+    try:
+        report = msgspec.convert(call.body[9], ZoneReport)
+    except (IndexError, msgspec.ValidationError):
+        return None
+    return report if 0 <= report.period <= PERIOD_MAX else None
 
 
 def pack_reply(reply: Reply) -> bytes:

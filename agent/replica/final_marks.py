@@ -9,7 +9,14 @@ from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import Erasures
 from agent.boards.final_rows import standing_digest, without_names
-from agent.boards.finals import PASSING_KINDS, VERSION_BYTES, override_body, said_key, versioned_key
+from agent.boards.finals import (
+    OMITTED,
+    PASSING_KINDS,
+    VERSION_BYTES,
+    override_body,
+    said_key,
+    versioned_key,
+)
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Row
@@ -63,6 +70,23 @@ class SayFinal(Operation):
             number = current[1] + 1 if current[0] == self.version else 1
         batch.write(key, (self.version, number, self.said))
         return True
+
+
+@dataclass(frozen=True, slots=True)
+class MarkOmission(Operation):
+    """Record that a certified version omits an agent with entries; the mark outlives the window."""
+
+    space: bytes
+    version: int
+    agent: str
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Write the mark unless it exists. Every agent writes the same value."""
+        key = versioned_key(Kind.CERTIFICATE, self.space, self.version, OMITTED + self.agent)
+        is_new = batch.value(key) is None
+        if is_new:
+            batch.write(key, (1, 0, b""))
+        return is_new
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Ring membership: the ring's agents and their incarnations, as cells. Pure.
 
-An agent's cell is (epoch, status, body) with body {"region", "url", "version"}; an agent raises the
-epoch when its own address or version changes, and at one epoch the status only moves on. A removal
+An agent's cell is (epoch, status, body) with body {"region", "url", "version", "features"}. An
+agent raises the epoch when its body changes; within one epoch the status only advances. A removal
 is final: its epoch is beyond every one that the agent, which may not know of it, could still
 announce. An incarnation's cell is (boot number, nonce, b"") of its newest process, and is written
 by itself alone.
@@ -34,6 +34,7 @@ class AgentBody(msgspec.Struct, frozen=True):
     region: str
     url: str
     version: str = ""
+    features: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,7 @@ class RingAgent:
     epoch: int
     incs: tuple[int, ...] = ()
     version: str = ""
+    features: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +149,10 @@ class Ring:
         """The agents that are not removed, but one."""
         return [agent for agent in self.active() if agent.name != name]
 
+    def agents_lacking(self, feature: str) -> list[str]:
+        """Return the sorted names of active or leaving agents that do not advertise `feature`."""
+        return [agent.name for agent in self.active() if feature not in agent.features]
+
     def former_urls(self) -> set[str]:
         """The URLs of removed agents at which no other agent is now."""
         return {agent.url for agent in self.agents.values()} - {each.url for each in self.active()}
@@ -221,14 +227,16 @@ def changed(name: str, current: Value, status: Status | None, url: str | None) -
     if url is not None:
         content = msgspec.convert(body.unpack(packed), AgentBody)
         if content.url != url:
-            epoch, packed = epoch + 1, pack_agent(content.region, url, content.version)
+            epoch += 1
+            packed = pack_agent(content.region, url, content.version, content.features)
     new = (epoch, agent_status, packed)
     return None if new == current else new
 
 
-def pack_agent(region: str, url: str, version: str = "") -> bytes:
+def pack_agent(region: str, url: str, version: str = "", features: Iterable[str] = ()) -> bytes:
     """The body of an agent's cell in the ring."""
-    content = {"region": region, "url": url} | ({"version": version} if version else {})
+    optional = {"version": version, "features": sorted(features)}
+    content = {"region": region, "url": url} | {k: v for k, v in optional.items() if v}
     return body.pack(content, "ring agent", BODY_BYTES_MAX)
 
 
@@ -236,6 +244,15 @@ def _agent(name: str, value: Value, incs: tuple[int, ...]) -> RingAgent | None:
     try:
         content = msgspec.convert(body.unpack(value[2]), AgentBody)
         status = Status(value[1])
-        return RingAgent(name, content.region, content.url, status, value[0], incs, content.version)
+        return RingAgent(
+            name,
+            content.region,
+            content.url,
+            status,
+            value[0],
+            incs,
+            content.version,
+            content.features,
+        )
     except (msgspec.ValidationError, ValueError):
         return None

@@ -9,6 +9,7 @@ from agent.errors import NotFound
 from agent.limits import EPOCH_MAX
 from agent.replica import membership
 from agent.replica.exchange import Boot
+from agent.replica.features import FEATURES
 from agent.replica.membership import Cause, agent_key, incarnation_key
 from agent.replica.operation import Operation
 from agent.replica.state import State
@@ -25,18 +26,20 @@ class Announce(Operation):
     region: str
     url: str
     version: str = ""
+    features: frozenset[str] = FEATURES
 
     def writes(self, state: State) -> bool:
         """Only where the ring does not know all of it yet."""
         known = state.ring.agents.get(state.agent)
-        told = (self.region, self.url, self.version)
-        return known is None or (known.region, known.url, known.version) != told
+        return known is None or self != Announce(
+            known.region, known.url, known.version, known.features
+        )
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write this agent's cell where it differs, and that of its incarnation."""
         state = batch.state
         key = agent_key(state.agent)
-        body = membership.pack_agent(self.region, self.url, self.version)
+        body = membership.pack_agent(self.region, self.url, self.version, self.features)
         current = batch.value(key)
         changed = current is None or current[2] != body
         if changed:
