@@ -1,6 +1,6 @@
 """An agent's configuration: a TOML file, every setting also as TALLYRING_SECTION_FIELD.
 
-docs/configuration.md says what each setting means, and which way to turn it.
+docs/reference/configuration.md says what each setting means, and which way to turn it.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class ProjectionSection:
 
 @dataclass(frozen=True, slots=True)
 class RepairSection:
-    """[repair]: how often cells are checked for damage (docs/operations.md)."""
+    """[repair]: how often cells are checked for damage (docs/operations/runbook.md)."""
 
     cells_per_s: float = 1_000.0
     fast_cells_per_s: float = 20_000.0
@@ -122,7 +122,7 @@ class RepairSection:
 
 @dataclass(frozen=True, slots=True)
 class KeepingSection:
-    """[keeping]: garbage collection (docs/operations.md)."""
+    """[keeping]: garbage collection (docs/operations/runbook.md)."""
 
     interval_s: float = 1.0
     clock_settle_s: float = 600.0
@@ -213,7 +213,9 @@ def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str])
     sections = get_type_hints(Config)
     for name in document:
         if name not in sections:
-            raise ConfigError(name, "is no section", hint=f"sections: {', '.join(sections)}")
+            raise ConfigError(
+                name, "unknown section", hint=f"valid sections: {', '.join(sections)}"
+            )
     read = {name: _section(name, cls, document, folder, environ) for name, cls in sections.items()}
     config = Config(**read)
     _check(config)
@@ -232,11 +234,13 @@ def _section(
 ) -> Section:
     given = document.get(name, {})
     if not isinstance(given, dict):
-        raise ConfigError(name, "is a section, not a value")
+        raise ConfigError(name, "must be a section, not a value")
     hints = get_type_hints(cls)
     for key in given:
         if key not in hints:
-            raise ConfigError(f"{name}.{key}", "is no setting", hint=f"known: {', '.join(hints)}")
+            raise ConfigError(
+                f"{name}.{key}", "unknown setting", hint=f"valid settings: {', '.join(hints)}"
+            )
     values = {}
     for key, hint in hints.items():
         field, variable = f"{name}.{key}", f"TALLYRING_{name}_{key}".upper()
@@ -247,14 +251,14 @@ def _section(
     for required in fields(cls):  # type: ignore[arg-type]  # every section is a dataclass
         no_default = required.default is required.default_factory
         if no_default and required.name not in values:
-            raise ConfigError(f"{name}.{required.name}", "is missing")
+            raise ConfigError(f"{name}.{required.name}", "required setting is missing")
     return cls(**values)
 
 
 def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_text: bool) -> Any:
     def path(_kind: type, text: Any) -> Path:
         if not text or not isinstance(text, str) or "\0" in text:
-            raise ValueError("not a path")
+            raise ValueError("expected a path")
         return folder / Path(text).expanduser()
 
     try:
@@ -277,11 +281,12 @@ def _check(config: Config) -> None:
         if not NAME.fullmatch(name) or len(name) > AGENT_NAME_BYTES_MAX:
             raise ConfigError(
                 field_name,
-                f"{name!r} is not a name: 1 to {AGENT_NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -",
+                f"invalid name {name!r}: use 1 to {AGENT_NAME_BYTES_MAX} characters from A-Z a-z"
+                " 0-9 . _ -, starting with a letter or digit",
             )
     host, _, port = config.agent.listen.rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
-        raise ConfigError("agent.listen", f"{config.agent.listen!r} is not HOST:PORT")
+        raise ConfigError("agent.listen", f"expected HOST:PORT, got {config.agent.listen!r}")
     for field_name, url in (
         ("ring.advertise", config.advertise),
         *((f"ring.seeds[{i}]", seed) for i, seed in enumerate(config.ring.seeds)),
@@ -293,21 +298,28 @@ def _check(config: Config) -> None:
         # Its value is not shown: a URL of Redis holds a password.
         raise ConfigError(
             "redis.url",
-            "is neither 'embedded' nor a redis://, rediss:// or unix:// URL",
-            hint="with Sentinels redis+sentinel://, with a cluster redis+cluster://",
+            "must be 'embedded' or a redis://, rediss:// or unix:// URL",
+            hint="use redis+sentinel:// for Sentinel and redis+cluster:// for Redis Cluster",
         )
     if config.redis.read not in ("primary", "replica"):
-        raise ConfigError("redis.read", f"{config.redis.read!r} is not 'primary' or 'replica'")
+        raise ConfigError(
+            "redis.read", f"expected 'primary' or 'replica', got {config.redis.read!r}"
+        )
     if redis == EMBEDDED and not 0 <= config.redis.port < 2**16:
-        raise ConfigError("redis.port", f"{config.redis.port} is no port")
+        raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
     _check_origins(config)
     _check_shards(config)
     if config.agent.clock not in ("system", "manual"):
-        raise ConfigError("agent.clock", f"{config.agent.clock!r} is not 'system' or 'manual'")
+        raise ConfigError(
+            "agent.clock", f"expected 'system' or 'manual', got {config.agent.clock!r}"
+        )
     if config.agent.facts_max < 1:
-        raise ConfigError("agent.facts_max", f"{config.agent.facts_max} is not above 0")
+        raise ConfigError("agent.facts_max", f"must be positive, got {config.agent.facts_max}")
     if config.agent.log_level not in ("debug", "info", "warning", "error"):
-        raise ConfigError("agent.log_level", f"{config.agent.log_level!r} is not a level")
+        raise ConfigError(
+            "agent.log_level",
+            f"expected debug, info, warning or error, got {config.agent.log_level!r}",
+        )
     _check_positive(config)
 
 
@@ -321,7 +333,9 @@ def _check_positive(config: Config) -> None:
             if setting.name == "late_ms_max" and value == 0:
                 continue
             if not 0 < value < inf:  # neither does "not a number" pass
-                raise ConfigError(f"{section_name}.{setting.name}", f"{value} is not above 0")
+                raise ConfigError(
+                    f"{section_name}.{setting.name}", f"must be positive and finite, got {value}"
+                )
 
 
 def _ranges(run: str) -> list[range]:
@@ -333,18 +347,22 @@ def _ranges(run: str) -> list[range]:
 def _check_shards(config: Config) -> None:
     shards = config.ring.shards
     if shards not in SHARDS:
-        raise ConfigError("ring.shards", f"{shards} is none of {', '.join(map(str, SHARDS))}")
+        raise ConfigError(
+            "ring.shards", f"expected one of {', '.join(map(str, SHARDS))}, got {shards}"
+        )
     known = RUN.fullmatch(config.agent.run) is not None and all(_ranges(config.agent.run))
     if not known or config.served[-1] >= shards:
         raise ConfigError(
             "agent.run",
-            f"{config.agent.run!r} names no shards of 0 to {shards - 1}",
-            hint='like "0-3" or "0,2-3"; left out: all of them',
+            f"expected shard numbers from 0 to {shards - 1}, got {config.agent.run!r}",
+            hint='for example "0-3" or "0,2-3"; omit it to run all shards',
         )
     if config.listen[1] + config.served[-1] >= 2**16:
         raise ConfigError("agent.listen", f"the ports of {shards} shards would exceed 65535")
     if shards > 1 and not config.listen[1]:
-        raise ConfigError("agent.listen", "port 0 does not go with shards: each has the next port")
+        raise ConfigError(
+            "agent.listen", "port 0 cannot be used with shards, which listen on consecutive ports"
+        )
 
 
 def _check_origins(config: Config) -> None:
@@ -354,15 +372,15 @@ def _check_origins(config: Config) -> None:
         if match is None or match["port"] == DEFAULT_PORTS[match["scheme"]]:
             raise ConfigError(
                 f"api.origins[{i}]",
-                f"{origin!r} is no origin as browsers send it",
-                hint="like https://play.example or http://localhost:3000: lower case, no path,"
-                " no slash at the end, no port where it is the usual one",
+                f"{origin!r} is not an origin in the form that browsers send",
+                hint="for example https://play.example or http://localhost:3000: lowercase,"
+                " without a path, trailing slash or default port",
             )
     if config.api.origins and config.auth.tokens_file is None:
         raise ConfigError(
             "api.origins",
-            "needs auth.tokens_file: without tokens these pages could do everything",
-            hint="'tallyring token' makes a token and the lines for that file",
+            "requires auth.tokens_file; without it these origins would have full access",
+            hint="'tallyring token' generates a token and its entry for that file",
         )
 
 
@@ -380,7 +398,6 @@ def check_url(field_name: str, url: str, *, wildcard: bool = False) -> None:
     if host in EVERY_ADDRESS and not wildcard:
         raise ConfigError(
             field_name,
-            f"{url} is no address that another agent can call",
-            hint="where agent.listen means every address of this machine, ring.advertise is the URL"
-            " at which the other agents reach it, such as http://10.0.0.7:7401",
+            f"{url} is a wildcard address, which peers cannot connect to",
+            hint="use a host name or IP address that peers can reach, such as http://10.0.0.7:7401",
         )

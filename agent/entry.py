@@ -76,11 +76,15 @@ Time = int | float | Annotated[str, msgspec.Meta(extra_json_schema={"format": "d
 
 
 class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """One write: `add` on a `sum`, `mean` or `trend` board, `score` on a `best` or `latest` one,
-    `actor` on a `distinct` (with `present`, by default true) or `unique` one.
+    """A single write.
 
-    `at` is the time of the event (RFC 3339 or ms since 1970); without it, the agent's clock.
-    `data` is up to 1 KiB of JSON, shown with the score. Numbers may be written as `236.0`.
+    Set `add` on `sum`, `mean` and `trend` boards, `score` on `best` and `latest` boards, and
+    `actor` on `distinct` and `unique` boards. On `distinct` boards, `present: false` removes the
+    actor.
+
+    `at` is the event time as RFC 3339 or Unix milliseconds and defaults to the agent's clock. `key`
+    is an idempotency key. `data` is up to 1 KiB of JSON that is returned with the score. Integers
+    may be written as `236.0`.
     """
 
     member: Name
@@ -94,7 +98,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
 
 
 class BoardEntry(Entry, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, gc=False):
-    """An entry that names its board: for batches over several boards."""
+    """An entry with a `board` field, for batches that span several boards."""
 
     board: str
 
@@ -110,11 +114,13 @@ def name_bytes(name: str, field: str = "member") -> bytes:
     except UnicodeEncodeError:
         raise Malformed("not valid Unicode (an unpaired surrogate)", field=field) from None
     if not data:
-        raise Malformed(f"empty; 1 to {MEMBER_BYTES_MAX} bytes of UTF-8 are needed", field=field)
+        raise Malformed(f"must not be empty (1 to {MEMBER_BYTES_MAX} bytes of UTF-8)", field=field)
     if len(data) > MEMBER_BYTES_MAX:
-        raise Malformed(f"{len(data)} bytes of UTF-8, at most {MEMBER_BYTES_MAX}", field=field)
+        raise Malformed(
+            f"{len(data)} bytes of UTF-8 exceed the limit of {MEMBER_BYTES_MAX}", field=field
+        )
     if b"\0" in data:
-        raise Malformed("holds a NUL character", field=field)
+        raise Malformed("must not contain a NUL character", field=field)
     return data
 
 
@@ -129,9 +135,9 @@ def check_in_path(name: bytes, field: str) -> None:
     """
     if name in (b".", b".."):
         raise Malformed(
-            f"{name.decode()!r} is no name: HTTP clients take it out of paths",
+            f"{name.decode()!r} is not allowed because HTTP clients remove it from URL paths",
             field=field,
-            hint="give it another one; it could not be read, banned or erased",
+            hint="choose another name; this one could not be read, banned or erased",
         )
 
 
@@ -146,7 +152,7 @@ def key_bytes(key: str) -> bytes:
     except UnicodeEncodeError:
         raise Malformed("not valid Unicode (an unpaired surrogate)", field="key") from None
     if not 0 < len(data) <= KEY_BYTES_MAX:
-        raise Malformed(f"1 to {KEY_BYTES_MAX} bytes are needed", field="key")
+        raise Malformed(f"must be 1 to {KEY_BYTES_MAX} bytes long", field="key")
     return data
 
 
@@ -178,7 +184,7 @@ def integer(number: int | float, field: str) -> int:
         number = int(number)
     if not -SCORE_MAX <= number <= SCORE_MAX:
         raise OutOfRange(
-            "out_of_range", f"{number} is beyond the limit of +-{SCORE_MAX} (2^53 - 1)", field=field
+            "out_of_range", f"{number} exceeds the limit of +-{SCORE_MAX} (2^53 - 1)", field=field
         )
     return number
 
@@ -212,16 +218,16 @@ def time_ms(at: int | float | str, now_ms: int, field: str = "at") -> int:
         raise Malformed(
             f"{str(at)[:40]!r} is not an RFC 3339 time",
             field=field,
-            hint="for example 2026-11-30T13:00:00Z, or integer milliseconds since 1970",
+            hint="for example 2026-11-30T13:00:00Z, or Unix milliseconds as an integer",
         )
     if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
         raise OutOfRange("out_of_range", f"{ms} ms is outside the years 1 to 4199", field=field)
     if ms > now_ms + AHEAD_MS_MAX:
         raise OutOfRange(
             "out_of_range",
-            f"{ms - now_ms:,} ms ahead of this agent's clock, at most {AHEAD_MS_MAX:,} ms",
+            f"{ms - now_ms:,} ms ahead of this agent's clock; the limit is {AHEAD_MS_MAX:,} ms",
             field=field,
-            hint="set the clock that made this time",
+            hint="check the client's clock",
         )
     return ms
 

@@ -1,7 +1,7 @@
 """Every error that Tallyring raises on purpose, in one tree.
 
 Each error says what happened to the state (`definite`: nothing was stored) and, where there is
-something to do, what to do next (`hint`). `code` is stable and listed in docs/errors.md.
+something to do, what to do next (`hint`). `code` is stable and listed in docs/reference/errors.md.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Refused(TallyringError):
     """A request was refused as a whole. Nothing was stored.
 
     Args:
-        code: stable name of the reason, as in docs/errors.md.
+        code: stable name of the reason, as in docs/reference/errors.md.
         text: one sentence that names the limit.
         field: of an entry, which the text is about; empty where the text names what it is about.
         hint: what the caller can do next; empty where there is nothing.
@@ -49,7 +49,7 @@ class Refused(TallyringError):
     """
 
     status = 400
-    title = "The request was refused"
+    title = "Request rejected"
     definite = True
 
     def __init__(
@@ -82,7 +82,7 @@ class Refused(TallyringError):
 class Malformed(Refused):
     """400: the request does not fit the contract."""
 
-    title = "The request is malformed"
+    title = "Malformed request"
 
     def __init__(
         self, text: str, *, field: str = "", hint: str = "", errors: tuple[EntryError, ...] = ()
@@ -94,7 +94,7 @@ class Unauthorized(Refused):
     """401: no token or an unknown one; between agents, no valid proof."""
 
     status = 401
-    title = "Authentication is required"
+    title = "Authentication required"
 
     def __init__(self, detail: str, *, hint: str = "") -> None:
         super().__init__("unauthorized", detail, hint=hint)
@@ -104,7 +104,7 @@ class Forbidden(Refused):
     """403: the caller is known, but may not do this."""
 
     status = 403
-    title = "Not allowed"
+    title = "Forbidden"
 
     def __init__(self, detail: str, *, code: str = "forbidden", hint: str = "") -> None:
         super().__init__(code, detail, hint=hint)
@@ -114,7 +114,7 @@ class RemovedAgent(Forbidden):
     """403: an operator's change of an agent that the ring has removed."""
 
     def __init__(self, name: str) -> None:
-        detail = f"agent {name!r} was removed from the ring, which is final"
+        detail = f"agent {name!r} was permanently removed from the ring"
         super().__init__(detail, code="removed")
 
 
@@ -171,7 +171,7 @@ class MemberErased(Gone):
     """410: a name that was erased."""
 
     def __init__(self, field: str = "member") -> None:
-        text = "this name was erased and is closed for good"
+        text = "this name was erased and cannot be reused"
         super().__init__("member_erased", text, field=field)
 
 
@@ -179,14 +179,14 @@ class Changed(Refused):
     """412: the resource changed since the caller read it (final_changed)."""
 
     status = 412
-    title = "It has changed"
+    title = "Precondition failed"
 
 
 class TooLarge(Refused):
     """413: over a limit on size; the limit is named."""
 
     status = 413
-    title = "Too large"
+    title = "Request too large"
 
     def __init__(self, text: str, *, field: str = "", hint: str = "") -> None:
         super().__init__("too_large", text, field=field, hint=hint)
@@ -206,14 +206,14 @@ class OutOfRange(Refused):
     """422: outside the board's limits (out_of_range, grow_only, tie_budget, window_closed)."""
 
     status = 422
-    title = "Outside the board's limits"
+    title = "Value out of range"
 
 
 class RateLimited(Refused):
     """429: too many entries of one member; the limit is named."""
 
     status = 429
-    title = "Too many entries"
+    title = "Rate limit exceeded"
 
     def __init__(self, text: str, *, field: str, retry_after_s: int) -> None:
         super().__init__("rate_limited", text, field=field, retry_after_s=retry_after_s)
@@ -223,14 +223,14 @@ class Unavailable(Refused):
     """503: not now (busy, too_stale, rebuilding, rank_store_down). Nothing was stored."""
 
     status = 503
-    title = "Not available now"
+    title = "Service unavailable"
 
 
 class Indefinite(TallyringError):
     """503: the write may have been stored (the commit's outcome is unknown)."""
 
     status = 503
-    title = "The outcome is unknown"
+    title = "Outcome unknown"
     definite = False
     code = "busy"
 
@@ -247,7 +247,7 @@ class NotReplicated(Indefinite):
     """
 
     status = 504
-    title = "Not replicated in time"
+    title = "Replication timed out"
     code = "not_replicated"
 
     def __init__(self, detail: str, *, hint: str, errors: tuple[EntryError, ...] = ()) -> None:
@@ -280,8 +280,8 @@ class DamagedCell(StoreError):
         board = space[1 : 1 + space[0]].decode(errors="backslashreplace") if space else ""
         name = member.decode(errors="backslashreplace")
         super().__init__(
-            f"the cell of board {board!r}, member {name!r}, slot {slot.hex()} does not hold what"
-            " was written to it; 'tallyring audit --repair' mends it from the other agents"
+            f"corrupt cell (board {board!r}, member {name!r}, slot {slot.hex()}); run 'tallyring"
+            " audit --repair' to restore it from peers"
         )
         self.key = key
 
@@ -351,4 +351,4 @@ def words_of(error: BaseException) -> str:
     """The text of an error; its type where it has none, as most time-outs."""
     name = type(error).__name__
     timed_out = name.endswith("TimeoutError")  # also those of libraries, which are no TimeoutError
-    return str(error).strip() or ("no answer in time" if timed_out else name)
+    return str(error).strip() or ("timed out" if timed_out else name)

@@ -1,9 +1,9 @@
 """The ring's clock: this machine's, checked against those of the other agents. Pure.
 
-What it says where clocks differ, and when a time is confirmed: docs/operations.md. After a jump all
-of that is forgotten. A jump is whatever takes the machine's clock and its monotonic clock more than
-a minute apart: NTP or an operator sets it, or the machine was suspended. A virtual machine that was
-paused shows none; it is behind then, which closes nothing too early.
+What it says where clocks differ, and when a time is confirmed: docs/operations/runbook.md. After a
+jump all of that is forgotten. A jump is whatever takes the machine's clock and its monotonic clock
+more than a minute apart: NTP or an operator sets it, or the machine was suspended. A virtual
+machine that was paused shows none; it is behind then, which closes nothing too early.
 """
 
 from __future__ import annotations

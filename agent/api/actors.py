@@ -36,7 +36,9 @@ from agent.errors import Malformed
 from agent.store.snapshot import SqliteSnapshot
 
 _ACTOR = "/v1/boards/{board}/actors/{member}/{actor}"
-AT = Query("at", "string", "when it happened: RFC 3339 or ms since 1970; default: now")
+AT = Query(
+    "at", "string", "Event time as RFC 3339 or Unix milliseconds. Defaults to the current time."
+)
 _MS = re.compile("-?[0-9]{1,16}")  # a time in ms
 ACTOR_CODES = (
     "unknown_board",
@@ -50,10 +52,10 @@ ACTOR_CODES = (
 
 
 class ActorChange(msgspec.Struct):
-    """An actor that was added or removed.
+    """The result of adding or removing an actor.
 
-    `score` is, by window, how many actors the member has afterwards, `rounded` the same as people
-    read it (12K). `late` names the windows that the time falls in and that are closed.
+    `score` is the member's new actor count per window, and `rounded` abbreviates it for display
+    (12K). `late` lists closed windows that contain the event time.
     """
 
     board: str
@@ -69,7 +71,7 @@ class ActorChange(msgspec.Struct):
 
 
 class ActorAnswer(WindowAnswer):
-    """Whether an actor is present in a window; of a sliding one, in any of its buckets."""
+    """Whether an actor is present in a window, or in any bucket of a sliding window."""
 
     member: str
     actor: str
@@ -77,7 +79,7 @@ class ActorAnswer(WindowAnswer):
 
 
 class ActorsAnswer(WindowAnswer):
-    """A page of the actors that are present, in the order of their names' bytes."""
+    """A page of a member's actors, sorted bytewise by name."""
 
     member: str
     actors: list[str]
@@ -130,7 +132,7 @@ async def _write(call: Call, *, present: bool) -> ActorChange:
     shard="member",
 )
 async def show_actor(call: Call) -> ActorAnswer:
-    """Whether an actor is present."""
+    """Check whether an actor is present."""
     actor = actor_bytes(call.path("actor"))
     placed, member, spaces, fresh = await find_cells(call, _check_distinct, actor)
     slot = actor_slot(actor)
@@ -157,7 +159,10 @@ async def show_actor(call: Call) -> ActorAnswer:
     shard="member",
 )
 async def list_actors(call: Call) -> ActorsAnswer:
-    """List a member's actors, in pages. Erased ones still count, and are left out."""
+    """List a member's actors.
+
+    Erased actors are omitted but still count toward the score.
+    """
     placed, member, spaces, fresh = await find_cells(call, _check_distinct)
     cursor, limit = call.query["cursor"], call.query["limit"]
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
@@ -181,7 +186,6 @@ def _check_distinct(board: Board) -> None:
     rule = board.definition.scoring
     if not rule.keeps_actors:
         raise Malformed(
-            f"board: {board.name!r} has rule {rule.name!r}; actors are kept with rule"
-            " 'distinct' only",
+            f"board: {board.name!r} uses rule {rule.name!r}; only 'distinct' boards store actors",
             hint="write to this board with POST .../entries",
         )

@@ -33,9 +33,10 @@ def about(placed: BoardWindow, fresh: Freshness) -> dict[str, Any]:
 
 
 class RankedEntry(msgspec.Struct):
-    """A member with its rank, from 1. `reached_at` is null where no time is known.
+    """A member and its 1-based rank.
 
-    `rounded` is there on boards of counts: the score for people.
+    `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
+    abbreviates the score for display (12K).
     """
 
     rank: int
@@ -47,10 +48,11 @@ class RankedEntry(msgspec.Struct):
 
 
 class PageAnswer(WindowAnswer):
-    """A page of a window, best first. `window` is its id, `total` how many members it has.
+    """A page of ranked members, best first.
 
-    `offset` is how many stand before the page. `next` and `previous` go with `cursor`: the page
-    behind this one and the one before it, whatever moves meanwhile; null where there is none.
+    `window` is the window ID, `total` its member count, and `offset` the number of members before
+    this page. Pass `next` or `previous` as `cursor` to fetch the adjacent page, even while ranks
+    change. They are null at the ends of the list.
     """
 
     offset: int

@@ -18,12 +18,12 @@ BOARDS_NAMED_MAX = 1_000
 
 
 class PatrolAnswer(msgspec.Struct):
-    """The scrubber, which compares every window in Redis in the background.
+    """Statistics of the background Redis scrubber since the agent started.
 
-    `round_ended_at` and `scan_ended_at` (of every member, once a day) are null before the first.
-    `differences` were found since the start; `repaired` members were written anew, of `keys`
-    windows the meta or the end, and `refilled` windows were filled anew. `recent` are the newest
-    differences, in words.
+    `round_ended_at` (sampled check) and `scan_ended_at` (full scan, daily by default) are null
+    until the first one completes. `differences` counts mismatches, `repaired` rewritten members,
+    `keys` windows whose metadata or expiry was fixed, and `refilled` rebuilt windows. `recent`
+    describes the latest mismatches.
     """
 
     rounds: int
@@ -40,11 +40,12 @@ class PatrolAnswer(msgspec.Struct):
 
 
 class AuditAnswer(msgspec.Struct):
-    """The newest audit of this process.
+    """The latest audit since the agent started.
 
-    `state`: `never`, `running`, `done` or `failed` (`error` says why). `progress` is from 0 to 1,
-    `step` what is compared now. `found` and `mended` count all differences; the first ones are
-    listed. `background` is there where one is shown and Redis is compared all the time.
+    `state` is `never`, `running`, `done` or `failed` (see `error`). `progress` ranges from 0 to 1
+    and `step` names the current comparison. `found` and `mended` count all detected and repaired
+    differences; `differences` lists the first of them. GET responses also include the Redis
+    scrubber's statistics as `background`.
     """
 
     state: str
@@ -131,11 +132,14 @@ def _parts(lists: Sequence[Sequence[AuditPart]]) -> list[AuditPart]:
     merge=_merged,
 )
 async def start_audit(call: Call) -> AuditAnswer:
-    """Compare all cells with the other agents and with Redis; repair them if asked to."""
+    """Start an audit.
+
+    Compares all cells with peers and with Redis, and optionally repairs differences.
+    """
     request = await call.decode(AuditRequest, optional=True)
     boards = request.boards or ()
     if len(boards) > BOARDS_NAMED_MAX:
-        raise Malformed(f"boards: {len(boards)}, at most {BOARDS_NAMED_MAX}")
+        raise Malformed(f"boards: {len(boards)} items exceed the limit of {BOARDS_NAMED_MAX}")
     for board in boards:
         call.services.queue.state.catalog.board(board)
     return answer_of(call.services.auditor.start(request))
@@ -143,7 +147,7 @@ async def start_audit(call: Call) -> AuditAnswer:
 
 @Route("GET", "/v1/audit", "admin", merge=_merged)
 async def show_audit(call: Call) -> AuditAnswer:
-    """Show the progress and the findings of the newest audit."""
+    """Get the progress and findings of the latest audit."""
     answer, scrubber = answer_of(call.services.auditor.report), call.services.redis_scrubber
     answer.background = answer_from(
         PatrolAnswer,

@@ -41,9 +41,11 @@ PAGE_CELLS_MAX = 20_000  # read for one page of the list
 
 
 _BAN, _BAN_EVERYWHERE = "/v1/boards/{board}/bans/{member}", "/v1/bans/{member}"
-REASON = Query("reason", "string", "why it is lifted, up to 500 characters")
-BOARD = Query("board", "string", "only bans that hide on this board: its own, and those on all")
-MEMBER = Query("member", "string", "only those of this member, all on one page")
+REASON = Query("reason", "string", "Reason for lifting the ban, up to 500 characters.")
+BOARD = Query(
+    "board", "string", "Return only bans that apply to this board, including global bans."
+)
+MEMBER = Query("member", "string", "Return only this member's bans, on a single page.")
 BAN_CODES = ("member_erased", "out_of_range", "too_large", *CLOSED_CODES)
 
 
@@ -61,19 +63,21 @@ def _set_as(ban: Ban) -> dict[str, Any]:
 
 
 class BanChange(_Set):
-    """One change of a ban: set (`banned`) or lifted, by which token, when, and until when."""
+    """An event in a ban's history.
+
+    `banned` is true if the ban was set and false if it was lifted. `by` is the token's name.
+    """
 
     banned: bool
 
 
 class BanAnswer(msgspec.Struct):
-    """A member's ban. `board` is null for a ban on all boards.
+    """A member's ban status. `board` is null for a global ban.
 
-    `hidden`: whether the member is hidden, by this ban or by the one on all boards. `until`,
-    `reason`, `by` and `at` are of the last change, null where there never was one. `history` has
-    the changes that are kept, newest first. `changed` and `position` are there where it was set
-    or lifted, `scored` where it was set: whether anything is stored under this name, here or, for a
-    ban on all boards, on any of them.
+    `hidden` is true if this ban or a global ban hides the member. `until`, `reason`, `by` and `at`
+    describe the latest change and are null if there is none. `history` lists retained changes,
+    newest first. PUT and DELETE responses include `changed` and `position`. PUT responses also
+    include `scored`: whether the member has data on this board (on any board for a global ban).
     """
 
     board: str | None
@@ -91,21 +95,21 @@ class BanAnswer(msgspec.Struct):
 
 
 class ListedBan(_Set):
-    """A ban in force. `board` is null for a ban on all boards."""
+    """An active ban. `board` is null for a global ban."""
 
     member: str
     board: str | None
 
 
 class BansAnswer(msgspec.Struct):
-    """A page of the bans in force, by member. All bans of a member are on one page."""
+    """A page of active bans, sorted by member. A member's bans are never split across pages."""
 
     bans: list[ListedBan]
     next: str | None
 
 
 class ErasureConfirmation(msgspec.Struct):
-    """When an agent had deleted the name's data; null while it has not confirmed that."""
+    """An agent's confirmation that it deleted the data. `confirmed_at` is null while pending."""
 
     agent: str
     region: str | None
@@ -113,13 +117,12 @@ class ErasureConfirmation(msgspec.Struct):
 
 
 class ErasureAnswer(msgspec.Struct):
-    """The receipt of an erasure.
+    """An erasure receipt.
 
-    `erased_at` is null with `dry_run`, where nothing was erased. `complete`: every agent of the
-    ring has confirmed. `cells` is there with `dry_run`: by board, how many cells stand under the
-    name here, counted up to 10,001. `changed` is there where the name was to be erased: whether
-    it was not erased before. `scored` is there where it was erased: whether anything was stored
-    under it here.
+    `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
+    every agent has confirmed. DELETE responses include `changed`, which is false if the member was
+    already erased. A dry run adds `cells`, the member's local cell count per board, capped at
+    10,001. An actual erasure adds `scored`: whether this agent had data for the member.
     """
 
     member: str
@@ -136,7 +139,10 @@ SHARD_RECEIPTS: ShardCall[bytes, ErasureAnswer] = ShardCall("receipt", bytes, Er
 
 
 class BanRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """A ban: until a time (RFC 3339, or ms since 1970; left out: until it is lifted), and why."""
+    """Ban parameters.
+
+    `until` is the expiry time as RFC 3339 or Unix milliseconds. Omit it for an indefinite ban.
+    """
 
     until: Time | None = None
     reason: Annotated[str, msgspec.Meta(extra_json_schema={"maxLength": REASON_CHARACTERS_MAX})] = (
@@ -154,7 +160,7 @@ class BanRequest(msgspec.Struct, forbid_unknown_fields=True):
     shard="policy",
 )
 async def put_ban(call: Call) -> BanAnswer:
-    """Hide a member from a board, or change its ban."""
+    """Ban a member from a board, or update the ban."""
     board = call.path("board")
     call.services.queue.state.catalog.board(board)
     return await _set(call, board)
@@ -170,7 +176,7 @@ async def put_ban(call: Call) -> BanAnswer:
     shard="policy",
 )
 async def put_ban_everywhere(call: Call) -> BanAnswer:
-    """Hide a member from all boards, or change its ban."""
+    """Ban a member from all boards, or update the global ban."""
     return await _set(call, EVERYWHERE)
 
 
@@ -196,19 +202,19 @@ async def delete_ban(call: Call) -> BanAnswer:
     shard="policy",
 )
 async def delete_ban_everywhere(call: Call) -> BanAnswer:
-    """Lift a member's ban on all boards."""
+    """Lift a member's global ban."""
     return await _lift(call, EVERYWHERE)
 
 
 @Route("GET", _BAN, "admin", codes=("unknown_board", "member_erased"))
 async def show_ban(call: Call) -> BanAnswer:
-    """A member's ban on a board, with its history."""
+    """Get a member's ban status and history on a board."""
     return await _show(call, _board_or_its_ban(call))
 
 
 @Route("GET", _BAN_EVERYWHERE, "admin", codes=("member_erased",), boards="any")
 async def show_ban_everywhere(call: Call) -> BanAnswer:
-    """A member's ban on all boards, with its history."""
+    """Get a member's global ban status and history."""
     return await _show(call, EVERYWHERE)
 
 
@@ -288,7 +294,7 @@ async def _answer(call: Call, board: str, state: State) -> BanAnswer:
     shard="policy_copy",
 )
 async def list_bans(call: Call) -> BansAnswer:
-    """List the bans in force, in pages."""
+    """List active bans."""
     board, cursor = call.query["board"], call.query["cursor"]
     if board is not None:
         call.caller.check_board(board)
@@ -340,8 +346,8 @@ def _until_ms(until: int | float | str | None, now_ms: int) -> int | None:
     if ms <= now_ms:
         raise OutOfRange(
             "out_of_range",
-            f"until: {rfc3339(ms)} is not after {rfc3339(now_ms)}, this agent's time",
-            hint="leave it out for a ban until it is lifted",
+            f"until: {rfc3339(ms)} is not in the future (agent time is {rfc3339(now_ms)})",
+            hint="omit `until` for an indefinite ban",
         )
     return ms
 
@@ -353,9 +359,11 @@ def checked_reason(reason: str) -> str:
     except UnicodeEncodeError:
         raise Malformed("reason: not valid Unicode (an unpaired surrogate)") from None
     if len(reason) > REASON_CHARACTERS_MAX:
-        raise TooLarge(f"reason: {len(reason)} characters, at most {REASON_CHARACTERS_MAX}")
+        raise TooLarge(
+            f"reason: {len(reason)} characters exceed the limit of {REASON_CHARACTERS_MAX}"
+        )
     if size > REASON_BYTES_MAX:
-        raise TooLarge(f"reason: {size} bytes of UTF-8, at most {REASON_BYTES_MAX}")
+        raise TooLarge(f"reason: {size} bytes of UTF-8 exceed the limit of {REASON_BYTES_MAX}")
     return reason
 
 
@@ -367,7 +375,7 @@ BANS = "~bans"
     "DELETE", "/v1/members/{member}", "admin", query=(DRY_RUN,), codes=CLOSED_CODES, shard="policy"
 )
 async def erase_member(call: Call) -> ErasureAnswer:
-    """Erase a member from every region, and close its name for good."""
+    """Erase a member in every region and permanently block its name."""
     services, name = call.services, call.path("member")
     member = name_bytes(name)
     cells = await _cells_of(services, member)
@@ -387,13 +395,13 @@ async def erase_member(call: Call) -> ErasureAnswer:
 
 @Route("GET", "/v1/members/{member}", "admin", codes=("not_erased",), shard="policy")
 async def show_erasure(call: Call) -> ErasureAnswer:
-    """Show which agents have confirmed an erasure."""
+    """Get the status of an erasure."""
     name, state = call.path("member"), call.services.queue.state
     if not state.erased.closed(name_bytes(name)):
         raise NotFound(
             "not_erased",
-            f"member: {name[:80]!r} was not erased, as far as this agent knows",
-            hint="DELETE /v1/members/{member} erases a name for good",
+            f"member: this agent has no record that {name[:80]!r} was erased",
+            hint="DELETE /v1/members/{member} erases a member permanently",
         )
     return await _of_all_shards(call.services, receipt_of(call.services, state, name))
 

@@ -28,9 +28,9 @@ TOP_MAX = 100  # members of one page
 
 
 class AmongAnswer(WindowAnswer):
-    """Some members of a window, ranked among themselves. `missing` are not on the board.
+    """The requested members, ranked relative to each other.
 
-    `total` is how many of them are on it.
+    `total` counts those that are ranked in the window; `missing` lists the others.
     """
 
     total: int
@@ -39,17 +39,17 @@ class AmongAnswer(WindowAnswer):
 
 
 class ReadsAnswer(msgspec.Struct):
-    """Answers to several reads, in their order.
-
-    Each is what the read alone would be answered: a page, a member, or a problem document.
-    """
+    """One result per read, in request order: a page, a member's rank or a problem document."""
 
     reads: list[Any]
 
 
 class Read(Numbers, frozen=True, forbid_unknown_fields=True):
-    """One read: a member's rank, with neighbours and its rank in the window before if wanted, or
-    without `member` the top of a window. `window` as in other reads."""
+    """One read in a batch.
+
+    With `member`, returns its rank, optionally with neighbors and its rank in the previous window.
+    Otherwise returns the top `limit` members. `window` is a window name or ID.
+    """
 
     board: str
     window: str | None = None
@@ -60,7 +60,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The reads; they are answered in this order."""
+    """A batch of reads. Results are returned in the same order."""
 
     reads: Annotated[list[Read], msgspec.Meta(min_length=1, max_length=READS_MAX)]
 
@@ -75,7 +75,10 @@ class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
     boards="any",
 )
 async def show_several(call: Call) -> ReadsAnswer:
-    """Read several ranks and tops, of any boards; each has its own answer or problem."""
+    """Read ranks and top-N pages from several boards.
+
+    Each read succeeds or fails independently.
+    """
     reads = (await call.decode(ReadsRequest)).reads
     call.services.overload.check(Reads.RANKS)
     until_s = deadline(call.services)
@@ -139,7 +142,7 @@ async def _placed(call: Call, read: Read, until_s: float) -> BoardWindow:
 
 
 class AmongRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The members; one that is named twice is shown once."""
+    """The members to rank. Duplicates are ignored."""
 
     members: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=AMONG_MAX)]
 
@@ -153,7 +156,7 @@ class AmongRequest(msgspec.Struct, forbid_unknown_fields=True):
     codes=RANK_CODES,
 )
 async def show_among(call: Call) -> AmongAnswer:
-    """Rank up to 5,000 members of a window among themselves."""
+    """Rank up to 5,000 members relative to each other."""
     services, query = call.services, call.query
     board = call.path("board")
     request = await call.decode(AmongRequest, AMONG_BYTES_MAX)

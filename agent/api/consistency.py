@@ -32,13 +32,13 @@ class Freshness(NamedTuple):
             return
         behind = [region for region, at in self.as_of.items() if at is None]
         what = (
-            f"nothing is known yet of {', '.join(sorted(behind))}"
+            f"replication lag is unknown for {', '.join(sorted(behind))}"
             if behind
-            else f"this answer would be {self.max_lag_ms} ms behind"
+            else f"the data is {self.max_lag_ms} ms behind"
         )
         raise Unavailable(
             "too_stale",
-            f"max_lag_ms: {what}, and at most {lag_ms_max} ms were asked for",
+            f"max_lag_ms: {what} (requested limit: {lag_ms_max} ms)",
             hint="as_of in GET /v1/ring shows which region is behind",
         )
 
@@ -131,8 +131,8 @@ def parse_position(text: str, shards: int = 1) -> dict[int, Position]:
         shard = int(match[1] or 0) if match else shards
         if not numbers or max(numbers) > INT64_MAX or shard >= shards:
             raise Malformed(
-                f"after: {text[:60]!r} is not a position",
-                hint="pass on what a write answered as `position`, unchanged",
+                f"after: {text[:60]!r} is not a valid write position",
+                hint="pass the `position` from a write response unchanged",
             )
         positions[shard] = Position(*numbers)
     return positions

@@ -50,20 +50,20 @@ def _files() -> dict[str, _File]:
 
 @Route("GET", "/", None, media="text/html", statuses=(200, 304))
 async def show_console(call: Call) -> web.Response:
-    """Show the console, a page for people that calls the other routes."""
+    """Get the web console."""
     return _answer(call, PAGE)
 
 
 @Route("GET", "/console/{file}", None, media="*/*", statuses=(200, 304), codes=("unknown_route",))
 async def show_console_file(call: Call) -> web.Response:
-    """Show a script, a style or a picture of the console."""
+    """Get a static asset of the web console."""
     return _answer(call, call.path("file"))
 
 
 def _answer(call: Call, name: str) -> web.Response:
     file = _files().get(name)
     if file is None:
-        raise NotFound("unknown_route", f"file: the console has no {name[:80]!r}")
+        raise NotFound("unknown_route", f"file: unknown console asset {name[:80]!r}")
     headers = {
         "Cache-Control": "no-cache",  # kept, and asked for again: an upgrade shows at once
         "Content-Security-Policy": POLICY,

@@ -26,9 +26,10 @@ from agent.limits import BATCH_BYTES_MAX, BATCH_ENTRIES_MAX
 
 
 class CounterAnswer(msgspec.Struct):
-    """A counter's value; 0 if it was never written. `position` where it was written.
+    """A counter's value, which is 0 if it was never written.
 
-    `duplicate` is there where the key was counted before, at `counted_at`.
+    The response to a single write includes `position`. `duplicate` and `counted_at` are present if
+    the idempotency key was already used.
     """
 
     name: str
@@ -41,9 +42,9 @@ class CounterAnswer(msgspec.Struct):
 
 
 class CountersAnswer(msgspec.Struct):
-    """Answer to additions to several counters, in the order of the request.
+    """The updated counters, in request order.
 
-    `refused` is there with `partial`: the additions that were not counted; null in `counters`.
+    With `partial=true`, rejected increments are listed in `refused` and are null in `counters`.
     """
 
     position: str
@@ -52,10 +53,11 @@ class CountersAnswer(msgspec.Struct):
 
 
 class CounterAdd(msgspec.Struct, forbid_unknown_fields=True):
-    """An addition to a counter; `by` may be negative.
+    """A counter increment. `by` may be negative.
 
-    `key` counts it once, in whichever regions it is sent; it goes with `at`, the time of the event
-    (RFC 3339 or ms since 1970), unless it is a UUIDv7 or a ULID, which hold their time.
+    `key` is an idempotency key that deduplicates retries across regions. It requires `at`, the
+    event time as RFC 3339 or Unix milliseconds, unless it is a UUIDv7 or ULID, which contain a
+    timestamp.
     """
 
     by: Amount
@@ -85,7 +87,7 @@ _amount: Decoder[int | float] = Decoder(int | float)  # type: ignore[arg-type]
     shard="member",
 )
 async def add_to_counter(call: Call) -> CounterAnswer:
-    """Add to a counter."""
+    """Increment or decrement a counter."""
     body = await call.decode(CounterAdd)
     entry = Entry(call.path("name"), body.by, key=body.key, at=body.at)
     take_header_key(call, entry)
@@ -106,7 +108,7 @@ async def add_to_counter(call: Call) -> CounterAnswer:
     shard="member",
 )
 async def read_counter(call: Call) -> CounterAnswer:
-    """Read a counter."""
+    """Get a counter's value."""
     services, name = call.services, call.path("name")
     member = name_bytes(name, "name")
     await wait_stored(call)
@@ -129,7 +131,10 @@ async def read_counter(call: Call) -> CounterAnswer:
     boards="counters",
 )
 async def add_to_counters(call: Call) -> CountersAnswer:
-    """Add to several counters, all or none."""
+    """Update several counters.
+
+    The batch is atomic within each shard unless `partial=true`.
+    """
     data, media = await call.body(BATCH_BYTES_MAX)
     try:
         body = _counter_batch.decode(data, media)

@@ -16,19 +16,19 @@ from agent.store.committer import Commit
 # what to do.
 INCIDENTS: dict[AlarmName, str] = {
     "forked": (
-        "a write came back with another value: two processes wrote as one; stop one, and give it a"
-        " name and an empty data_dir of its own"
+        "two processes wrote different values under the same agent identity; stop one and give it"
+        " its own name and an empty data_dir"
     ),
     "peer_ahead": (
-        "a peer knew later writes of this agent than its own file: an old copy of data_dir was put"
-        " back"
+        "a peer has writes from this agent that are missing from the local database: data_dir was"
+        " restored from an old copy"
     ),
     "covered_changed": (
-        "an agent claimed a write that it did not hold: run 'tallyring audit --repair'"
+        "an agent reported a write that it does not have; run 'tallyring audit --repair'"
     ),
     "late_facts": (
-        "entries came from an agent after their keys were collected: a retry that another region"
-        " took may have counted twice"
+        "entries arrived from a peer after their idempotency keys expired; a retry accepted by"
+        " another region may have been counted twice"
     ),
 }
 DURATION_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

@@ -37,8 +37,16 @@ from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused, TooLarge
 from agent.limits import BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, DATA_TOTAL_BYTES_MAX
 
-RANK_WINDOW = Query("window", "string", "with `rank`: as in reads; default: the first one")
-RANK = Query("rank", "boolean", "wait for the ranks of up to 100 entries, at most 500 ms", False)
+RANK_WINDOW = Query(
+    "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."
+)
+RANK = Query(
+    "rank",
+    "boolean",
+    "Include the new ranks of up to 100 members. Ranks are omitted if they are not available"
+    " within `api.rank_wait_s` (default 0.5 s).",
+    False,
+)
 WRITE_CODES = (
     "unknown_board",
     "out_of_range",
@@ -54,9 +62,10 @@ _Many = msgspec.Meta(min_length=1, max_length=BATCH_ENTRIES_MAX)
 
 
 class WriteAnswer(msgspec.Struct):
-    """Answer to entries: durable in this region. `position` is for reads with `?after=`.
+    """Acknowledgement that the entries are durable in this region.
 
-    `refused` is there with `partial`: the entries that were not counted; null in `entries`.
+    Pass `position` as `after` to read your own write. With `partial=true`, or if only some shards
+    accept their part, failed entries are listed in `refused` and are null in `entries`.
     """
 
     position: str
@@ -67,13 +76,13 @@ class WriteAnswer(msgspec.Struct):
 
 
 class EntryBatch(msgspec.Struct, forbid_unknown_fields=True):
-    """Entries for one board: all are counted, or none."""
+    """A batch of entries for one board."""
 
     entries: Annotated[list[Entry], _Many]
 
 
 class BoardEntryBatch(msgspec.Struct, forbid_unknown_fields=True):
-    """Entries for several boards, each naming its own: all are counted, or none."""
+    """A batch of entries for several boards."""
 
     entries: Annotated[list[BoardEntry], _Many]
 
@@ -93,7 +102,10 @@ _board_entry_batch: Decoder[BoardEntryBatch] = Decoder(BoardEntryBatch)
     headers=KEY_HEADERS,
 )
 async def write_entries(call: Call) -> WriteAnswer:
-    """Write one entry, or a batch, all or none."""
+    """Write one entry or a batch to a board.
+
+    A batch is atomic within each shard unless `partial=true`.
+    """
     board, ranked = call.path("board"), call.query["rank"]
     body = _one_or_many(*await call.body(BATCH_BYTES_MAX))
     single = body if isinstance(body, Entry) else None
@@ -101,7 +113,10 @@ async def write_entries(call: Call) -> WriteAnswer:
     if ranked:
         _check_window(call, board)
     elif call.query["window"] is not None:
-        raise Malformed("goes with rank=true, whose ranks are those of one window", field="window")
+        raise Malformed(
+            "requires rank=true; an entry's time determines which windows it is written to",
+            field="window",
+        )
     if isinstance(body, Entry):
         submitted = await submit_one(call, board, body)
     else:
@@ -121,7 +136,10 @@ async def write_entries(call: Call) -> WriteAnswer:
     boards="any",
 )
 async def write_entries_of_boards(call: Call) -> WriteAnswer:
-    """Write entries of several boards, all or none."""
+    """Write entries to several boards.
+
+    The batch is atomic within each shard unless `partial=true`.
+    """
     data, media = await call.body(BATCH_BYTES_MAX)
     body = _board_entry_batch.decode(data, media)
     _leave_data(body.entries, media)
@@ -183,9 +201,9 @@ def _leave_data(entries: Iterable[Entry], media: str) -> None:
             entry.data = undecoded(entry.data, decode)
     if size > DATA_TOTAL_BYTES_MAX:
         raise TooLarge(
-            f"{size} bytes in one request, at most {DATA_TOTAL_BYTES_MAX}",
+            f"{size} bytes exceed the limit of {DATA_TOTAL_BYTES_MAX} per request",
             field="data",
-            hint="send fewer entries at once",
+            hint="send smaller batches",
         )
 
 

@@ -41,10 +41,10 @@ READS_MAX = 3  # at file and Redis, until they are of one moment
 
 
 class WriterPart(msgspec.Struct):
-    """A cell behind the score. `agent` and `region` wrote its value; null if unknown.
+    """A cell that contributes to the score.
 
-    `amount` is what it adds, null where it adds nothing by itself (registers of a sketch, a result
-    that was taken back).
+    `agent` and `region` identify the writer and are null if unknown. `amount` is null for cells
+    with no contribution of their own, such as sketch registers and retracted results.
     """
 
     kind: str
@@ -57,7 +57,10 @@ class WriterPart(msgspec.Struct):
 
 
 class KeyPart(msgspec.Struct):
-    """A key that was counted. `taken_out`: it was counted elsewhere before, and is not again."""
+    """An accepted idempotency key.
+
+    `taken_out` is true if the amount was subtracted because the key was counted elsewhere first.
+    """
 
     key: str
     at: str
@@ -68,7 +71,7 @@ class KeyPart(msgspec.Struct):
 
 
 class BanPart(msgspec.Struct):
-    """A ban that stands. `board` is null for one on all boards."""
+    """An active ban. `board` is null for a global ban."""
 
     board: str | None
     until: str | None
@@ -78,16 +81,17 @@ class BanPart(msgspec.Struct):
 
 
 class WindowPart(msgspec.Struct):
-    """The member's score in another window of the board; null if it has none."""
+    """The member's score in another window of the board, or null if it has none."""
 
     window: str
     score: int | None
 
 
 class TiePart(msgspec.Struct):
-    """How score and time make the Redis score: `composite` = score x 2^b + tie.
+    """How the score and tie-breaker are encoded in Redis: `composite` = score x 2^b + tie.
 
-    `tick` is the time reached in ticks of `tick_ms` since `epoch_ms`; null where ties go without.
+    `tick` is the time the score was reached, in units of `tick_ms` since `epoch_ms`. It is null if
+    ties are not broken by time.
     """
 
     ties: str
@@ -100,8 +104,11 @@ class TiePart(msgspec.Struct):
 
 
 class RedisPart(msgspec.Struct):
-    """What Redis holds, at one moment. `agrees` with the file, or is `settling`: a change is on its
-    way. `problem` is there where Redis could not be read."""
+    """The member's state in Redis.
+
+    `agrees` is true if it matches the database, and `settling` if an update is pending. `problem`
+    is set if Redis could not be read.
+    """
 
     composite: int | None
     rank: int | None
@@ -113,12 +120,12 @@ class RedisPart(msgspec.Struct):
 
 
 class ExplainAnswer(WindowAnswer):
-    """Everything behind one score and one rank.
+    """A breakdown of a member's score and rank.
 
-    `why` says why the member is not ranked; null where it is, and where only Redis could say so and
-    has a `problem`. `sums` adds the amounts of all parts by kind, and together they are the score
-    of boards that add. `more` counts what `parts` or `keys` leave out. `open_at` are the agents
-    that may still take entries for the window.
+    `why` is the reason the member is unranked; it is null if the member is ranked or the reason is
+    unknown because Redis is unavailable. `sums` totals the parts by kind; on additive boards these
+    add up to the score. `more` counts items omitted from `parts` and `keys`. `open_at` lists the
+    agents that may still accept entries for the window.
     """
 
     generation: int
@@ -274,14 +281,14 @@ def _why(
     state: State, placed: BoardWindow, read: _Read, view: View | None, *, hidden: bool
 ) -> str | None:
     if hidden:
-        return "it is banned"
+        return "the member is banned"
     if state.marks.collects(placed.space):
-        return "the window is collected"
+        return "the window has expired"
     if read.standing is None and not read.parts:
-        return "it has no entry in this window"
+        return "the member has no entry in this window"
     if read.standing is None and placed.board.scoring.unranked:
         return placed.board.scoring.unranked
-    return None if view is None else "Redis does not show it yet"
+    return None if view is None else "the score has not reached Redis yet"
 
 
 def _sums(parts: Sequence[Part]) -> dict[str, int]:

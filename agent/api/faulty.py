@@ -23,13 +23,11 @@ _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
 class ImpossibleValue(msgspec.Struct):
-    """A value that no correct agent writes: it counts nowhere.
+    """A quarantined value that no correct agent could have written. It affects no score.
 
-    board, member, kind: the cell that it was meant for; `~boards`, `~ring` and the like are the
-        agents' own.
-    value: its two numbers.
-    sent_by: the agent that sent it; null where that is not known.
-    written_by: the agent whose incarnation it is stamped with; null where no agent has that.
+    `board`, `member` and `kind` identify the target cell; names such as `~boards` and `~ring` are
+    internal. `value` holds the major and minor components. `sent_by` is the peer that sent it and
+    `written_by` the agent that owns its incarnation; each is null if unknown.
     """
 
     board: str
@@ -41,21 +39,24 @@ class ImpossibleValue(msgspec.Struct):
 
 
 class DismissRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Which impossible values to dismiss: all, or those that `agent` sent or wrote."""
+    """Selects the quarantined values sent or written by `agent`, or all if it is omitted."""
 
     agent: str | None = None
     dry_run: bool = False
 
 
 class DismissAnswer(msgspec.Struct):
-    """The values that were dismissed, or with `dry_run` would be."""
+    """The values that were dismissed, or would be in a dry run."""
 
     dismissed: list[ImpossibleValue]
     dry_run: bool
 
 
 class DiscountRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Take out what `agent` has counted for a member of a board; null: what no agent owns."""
+    """Selects the contribution of `agent` to a member's score.
+
+    A null `agent` selects contributions that belong to no known agent.
+    """
 
     board: str
     member: Name
@@ -64,7 +65,7 @@ class DiscountRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class DiscountAnswer(msgspec.Struct):
-    """By window, what is taken out of the member's sum now, or with `dry_run` would be."""
+    """The amount per window that was subtracted, or would be in a dry run."""
 
     discounted: dict[str, int]
     dry_run: bool
@@ -87,7 +88,7 @@ def impossible_values(state: State, asides: Iterable[Aside]) -> list[ImpossibleV
 
 @Route("POST", "/v1/ring/dismiss", "admin", (DismissRequest,), body_required=False, shard="each")
 async def dismiss(call: Call) -> DismissAnswer:
-    """Dismiss impossible values, so that no agent lists them any longer."""
+    """Dismiss quarantined values on all agents."""
     queue, request = call.services.queue, await call.decode(DismissRequest, optional=True)
     state = queue.state
     chosen = {
@@ -116,14 +117,14 @@ def _discounted(_: Call, answers: Sequence[DiscountAnswer | None]) -> DiscountAn
     lacking=("unknown_agent",),
 )
 async def discount(call: Call) -> DiscountAnswer:
-    """Subtract what an agent has counted for a member, in every region."""
+    """Subtract an agent's contribution from a member's score in every region."""
     services, request = call.services, await call.decode(DiscountRequest)
     state, name = services.queue.state, name_bytes(request.member)
     board = state.catalog.board(request.board)
     if board.definition is None or not board.definition.scoring.counts_by_agent:
         raise Malformed(
-            f"board: {request.board!r} does not add up what agents count",
-            hint="of other boards a member is banned, or the board is reset",
+            f"board: {request.board!r} does not keep per-agent sums",
+            hint="ban the member or reset the board instead",
         )
     owners, chosen = state.ring.agent_of, request.agent
     if chosen is not None:

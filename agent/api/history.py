@@ -22,9 +22,9 @@ PROCESS_PAGES = Path("/proc/self/statm")  # Linux only
 
 
 class HistoryAnswer(msgspec.Struct):
-    """The agent's load over the last hour: in each list one value a sample, the oldest first.
+    """Load samples for the last hour, as parallel arrays with the oldest sample first.
 
-    at: the end of the sample. write_ms, read_ms: within which 99 % of the requests were answered.
+    `at` is the end of each sample. `write_ms` and `read_ms` are 99th-percentile latencies.
     """
 
     at: list[str]
@@ -39,7 +39,7 @@ class HistoryAnswer(msgspec.Struct):
 
 @Route("GET", "/v1/history", "read")
 async def show_history(call: Call) -> HistoryAnswer:
-    """Show the agent's load over the last hour."""
+    """Get the agent's load over the last hour."""
     taken = call.services.samples
     columns = [list(column) for column in zip(*taken, strict=True)] or [[] for _ in Sample._fields]
     return HistoryAnswer([rfc3339(ms) for ms in columns[0]], *columns[1:])

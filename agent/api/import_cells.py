@@ -26,11 +26,10 @@ Cell = tuple[bytes, bytes, bytes, int, int, bytes]
 
 
 class ImportRows(msgspec.Struct, forbid_unknown_fields=True):
-    """Cells of a removed agent's file. Bytes are base64 in JSON.
+    """Cells from a removed agent's database. Binary values are base64-encoded in JSON.
 
-    ring, agent, incarnation: of the file; the incarnation as hexadecimal digits.
-    rows: space, member, slot, major, minor, body.
-    dry_run: only show what would change.
+    `ring`, `agent` and `incarnation` (hexadecimal) identify the source database. Each row is
+    [space, member, slot, major, minor, body]. `dry_run` previews the changes.
     """
 
     ring: str
@@ -41,10 +40,10 @@ class ImportRows(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ImportedCell(msgspec.Struct):
-    """A cell that is greater in the imported file than here.
+    """An imported cell that supersedes the local value.
 
-    row: its place in the request, from 0.
-    here: major and minor of its value here; none where it is not here.
+    `row` is its 0-based index in the request. `here` is the local [major, minor] value, or null if
+    the cell does not exist locally.
     """
 
     row: int
@@ -52,7 +51,7 @@ class ImportedCell(msgspec.Struct):
 
 
 class ImportAnswer(msgspec.Struct):
-    """Which cells of the request are greater than here, and how many were changed."""
+    """The cells that supersede local values, and the number of cells changed."""
 
     greater: list[ImportedCell]
     changed: int
@@ -60,7 +59,7 @@ class ImportAnswer(msgspec.Struct):
 
 @Route("POST", "/v1/ring/import", "admin", (ImportRows,), query=(SHARD,), codes=CLOSED_CODES)
 async def import_rows(call: Call) -> ImportAnswer:
-    """Import cells of a removed agent's file as writes of this agent."""
+    """Import cells from a removed agent's database as local writes."""
     body = await call.decode(ImportRows, BATCH_BYTES_MAX)
     services = call.services
     _check_source(body, services.config.ring.name, services.queue.state)
@@ -87,19 +86,19 @@ async def import_rows(call: Call) -> ImportAnswer:
 def _check_source(body: ImportRows, ring: str, state: State) -> None:
     """Refuse cells of another ring, or (`fork`) of an agent that may still write them."""
     if body.ring != ring:
-        raise Malformed(f"ring: the file is of ring {body.ring[:80]!r}, this agent of {ring!r}")
+        raise Malformed(f"ring: the database belongs to ring {body.ring[:80]!r}, not {ring!r}")
     try:
         inc = int(body.incarnation, 16)
     except ValueError:
-        raise Malformed("incarnation: is not a hexadecimal number") from None
+        raise Malformed("incarnation: expected a hexadecimal number") from None
     agent = state.ring.agents.get(body.agent)
     active = agent is not None and agent.status != Status.REMOVED
     if active and inc >= state.ring.newest_inc(body.agent):
         raise Conflict(
             "fork",
-            f"agent {body.agent!r} is still in the ring and may write as the incarnation"
-            f" of this file ({body.incarnation}): its other data arrives by itself when it runs",
-            hint="start it; or, if it is lost, remove it first: tallyring ring remove"
+            f"agent {body.agent!r} is still in the ring and may write as this database's"
+            f" incarnation ({body.incarnation}); its data replicates automatically when it runs",
+            hint="start the agent or, if it is lost, remove it first: tallyring ring remove"
             f" {body.agent}",
         )
 
@@ -107,7 +106,9 @@ def _check_source(body: ImportRows, ring: str, state: State) -> None:
 def _row(index: int, cell: Cell) -> Row:
     space, *rest = cell
     if len(space) > SPACE_BYTES_MAX:
-        raise Malformed(f"rows[{index}]: space of {len(space)} bytes, at most {SPACE_BYTES_MAX}")
+        raise Malformed(
+            f"rows[{index}]: space of {len(space)} bytes exceeds the limit of {SPACE_BYTES_MAX}"
+        )
     try:
         return read_row((0, *rest, 0, 1), (space,), (1,))
     except ExchangeRefused as error:

@@ -1,4 +1,4 @@
-"""Live boards: streams the top of a window as server-sent events (docs/api.md).
+"""Live boards: streams the top of a window as server-sent events (docs/reference/api.md).
 
 A slow client skips states, as it always gets the newest one. An event's id identifies the state, so
 any agent of the region can continue the stream, and sends nothing that the client has already.
@@ -41,11 +41,14 @@ PROOF_BYTES = 18
 _INFO = b"tallyring live url"
 
 
-TOP = Query("limit", "integer", "how many to show", 10, 1, PAGE_ENTRIES_MAX)
+TOP = Query("limit", "integer", "Number of top members per event.", 10, 1, PAGE_ENTRIES_MAX)
 
 
 class LiveUrlAnswer(msgspec.Struct):
-    """A path and query that open a live stream until `expires_at`; an open one goes on."""
+    """A signed path and query string for a live stream.
+
+    It can be opened until `expires_at`. A stream that is already open continues after that.
+    """
 
     url: str
     expires_at: str
@@ -59,7 +62,7 @@ class LiveUrlAnswer(msgspec.Struct):
     codes=("unknown_board", "unknown_window"),
 )
 async def make_live_url(call: Call) -> LiveUrlAnswer:
-    """Make a URL that opens the stream for a short time without a header."""
+    """Create a short-lived stream URL that needs no Authorization header."""
     board, window = call.placed().board.name, call.query["window"]
     end_s = call.services.now_ms() // 1000 + LIVE_URL_S
     secret = call.services.peers.secrets.current()[0]
@@ -77,9 +80,9 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
     values = dict(parse_qsl(query, keep_blank_values=True))
     board, window = parts["board"], values.get("window")
     end, _, proof = values.get("token", "").partition(".")
-    hint = "POST to this path, with a token in the header, makes a new one"
+    hint = "send an authenticated POST to this path to create a new URL"
     if not (end.isascii() and end.isdigit() and len(end) <= 16):
-        raise Unauthorized("token: not one that this agent makes for URLs", hint=hint)
+        raise Unauthorized("token: malformed URL token", hint=hint)
     if int(end) * 1000 <= services.now_ms():
         raise Unauthorized("token: this URL has expired", hint=hint)
     for token in services.auth.tokens():
@@ -89,7 +92,7 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
                 if hmac.compare_digest(right.encode(), proof.encode()):  # texts must be ASCII
                     return token
     raise Unauthorized(
-        "token: made for another board or window, or by a token that is not in force", hint=hint
+        "token: not valid for this board and window, or created with a revoked token", hint=hint
     )
 
 
@@ -104,7 +107,9 @@ DRAIN_S = 10.0
 EVENT_STREAM = "text/event-stream"
 
 
-TOKEN = Query("token", "string", "in place of the header: of a URL that POST to this path made")
+TOKEN = Query(
+    "token", "string", "URL token from a POST to this path. Replaces the Authorization header."
+)
 
 
 @Route(
@@ -113,12 +118,12 @@ TOKEN = Query("token", "string", "in place of the header: of a URL that POST to 
     "read",
     query=(WINDOW, TOP, AFTER, TOKEN),
     codes=RANK_CODES,
-    headers=(("Last-Event-ID", "the id of the newest event that was heard"),),
+    headers=(("Last-Event-ID", "ID of the last event received, to resume a stream."),),
     media="text/event-stream",
     url_caller=maker_of,
 )
 async def show_live(call: Call) -> web.StreamResponse:
-    """Stream the top of a window as it changes, as server-sent events."""
+    """Stream a window's top-N page as server-sent events."""
     services, request, query = call.services, call.request, call.query
     # Refuses what is not there before anything is sent: a browser does not connect again then.
     placed = await placed_after(call, call.path("board"), query["window"])

@@ -90,7 +90,7 @@ class Live:
         self._group: asyncio.TaskGroup | None = None
         self.keep: Callable[[web.RequestHandler], None] = lambda _handler: None
         self.streams = Shares("live streams", LISTENERS_MAX)
-        self.tops = Shares("different live tops", LIVE_BOARDS_MAX)
+        self.tops = Shares("distinct live top-N pages", LIVE_BOARDS_MAX)
         self.sent = 0
         self.dropped = 0
 
@@ -103,7 +103,7 @@ class Live:
         finally:
             self._group = None
             for channel in self._channels.values():
-                stopping = Unavailable("busy", "this agent is stopping", hint="connect again")
+                stopping = Unavailable("busy", "agent is shutting down", hint="reconnect")
                 channel.over = problem_event("end", stopping)
                 channel.tell()
 
@@ -118,7 +118,7 @@ class Live:
     ) -> Channel:
         """Open a stream on a channel, unless (`busy`) too many tops are listened to."""
         if self._group is None:
-            raise Unavailable("busy", "this agent is stopping", hint="try again in a second")
+            raise Unavailable("busy", "agent is shutting down", hint="retry shortly")
         key = (board, window, limit)
         channel = self._channels.get(key)
         if channel is None:

@@ -89,9 +89,9 @@ class MergedRanks(Ranks):
         """As `Ranks.page`, up to OFFSET_MAX."""
         if offset + limit > OFFSET_MAX:
             raise Malformed(
-                f"offset: with `limit` it ends at {offset + limit}, at most {OFFSET_MAX} on a ring"
-                " with shards",
-                hint="go on with `cursor`, the page's `next`",
+                f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
+                f" {OFFSET_MAX}",
+                hint="to page further, pass `next` from the previous page as `cursor`",
             )
         return await super().page(placed, offset, limit)
 

@@ -19,11 +19,11 @@ RULE = "tukey far out"
 
 
 class OutlierRule(msgspec.Struct):
-    """The statistics by which entries are flagged; scores are whole numbers.
+    """The statistics used to flag outliers, as integers.
 
-    `members` must be at least `members_min`, else nothing is flagged and the rest is null. `spread`
-    is `q3` - `q1`, or where that is 0 a tenth of the median's size, at least 1. `fence` is 3
-    spreads beyond the quartile on the better side; what lies beyond it is flagged.
+    If `members` is below `members_min`, nothing is flagged and the statistics are null. `spread` is
+    `q3` - `q1`; if that is 0, it is a tenth of the absolute median, and at least 1. Scores beyond
+    `fence`, which is 3 spreads past the better quartile, are flagged.
     """
 
     name: str
@@ -38,7 +38,7 @@ class OutlierRule(msgspec.Struct):
 
 
 class OutlierEntry(msgspec.Struct):
-    """A flagged entry. `beyond` is by how many spreads it lies beyond the quartile."""
+    """A flagged entry. `beyond` is its distance from the quartile, in multiples of `spread`."""
 
     rank: int
     member: str
@@ -48,7 +48,7 @@ class OutlierEntry(msgspec.Struct):
 
 
 class OutliersAnswer(WindowAnswer):
-    """A page of the flagged entries of a window, best first. `flagged` is how many there are."""
+    """A page of a window's outliers, best first. `flagged` is their total number."""
 
     offset: int
     rule: OutlierRule
@@ -64,7 +64,7 @@ class OutliersAnswer(WindowAnswer):
     codes=RANK_CODES,
 )
 async def list_outliers(call: Call) -> OutliersAnswer:
-    """List the entries that are flagged for review."""
+    """List outlier scores for review."""
     services, query = call.services, call.query
     services.overload.check(Reads.RANKS)
     placed = await placed_after(call, call.path("board"), query["window"])

@@ -67,8 +67,8 @@ class Overload:
         if self.gives_way(reads):
             raise Unavailable(
                 "busy",
-                f"this agent has too much to do: a request waits {self.late_s * 1_000:.0f} ms",
-                hint="writes go on; try again in some seconds, or ask another agent",
+                f"agent is overloaded (queueing delay {self.late_s * 1_000:.0f} ms)",
+                hint="retry in a few seconds or use another agent; writes are still accepted",
             )
 
     async def run(self) -> NoReturn:

@@ -148,12 +148,12 @@ def parse_cursor(text: str, placed: BoardWindow) -> Cursor:
         generation, window, backward, composite, member = _fields.decode(packed)
     except ValueError:
         raise Malformed(
-            f"cursor: {text[:40]!r} is not a cursor",
-            hint="take `next` or `previous` of a page as it is",
+            f"cursor: {text[:40]!r} is not a valid cursor",
+            hint="pass `next` or `previous` from a page unchanged",
         ) from None
     if (generation, window) != (placed.board.generation, placed.window.id):
         raise Malformed(
-            f"cursor: is of window {window[:40]!r}, generation {generation}",
-            hint="begin again without a cursor",
+            f"cursor: belongs to window {window[:40]!r}, generation {generation}",
+            hint="restart from the first page, without a cursor",
         )
     return Cursor(composite, member, backward)

@@ -21,34 +21,34 @@ STORE_LOOK_S = 2.0
 
 
 class HealthAnswer(msgspec.Struct):
-    """The process is alive."""
+    """The result of the liveness check."""
 
     status: str
 
 
 class ReadyAnswer(msgspec.Struct):
-    """Whether the agent takes writes, or serves what was asked for; the reasons if not."""
+    """The result of the readiness check. `reasons` explains a failure."""
 
     ready: bool
     reasons: list[str]
 
 
 class ClockAnswer(msgspec.Struct):
-    """The time that entries without `at` get."""
+    """The manual clock's time, which is used for entries without `at`."""
 
     now: str
     now_ms: int
 
 
 class ClockSet(msgspec.Struct, forbid_unknown_fields=True):
-    """The time to set: RFC 3339, or integer milliseconds since 1970."""
+    """The new time, as RFC 3339 or Unix milliseconds."""
 
     now: int | float | str
 
 
 @Route("GET", "/healthz", None)
 async def health(_call: Call) -> HealthAnswer:
-    """Show that the process is alive."""
+    """Check liveness."""
     return HealthAnswer("ok")
 
 
@@ -57,18 +57,26 @@ async def health(_call: Call) -> HealthAnswer:
     "/readyz",
     None,
     answer=ReadyAnswer,
-    query=(Query("for", "string", "`writes`, or `ranks`: whether it serves both", "writes"),),
+    query=(
+        Query(
+            "for",
+            "string",
+            "`writes`, or `ranks` to require that rank reads are available too.",
+            "writes",
+        ),
+    ),
     statuses=(200, 503),
 )
 async def ready(call: Call) -> web.Response:
-    """Show whether the agent takes writes; 503 and the reasons if not.
+    """Check readiness.
 
-    A ring that can't be reached is none of them. Every client may ask, so the reasons name no
-    address and no file; GET /v1/ring does.
+    Returns 503 with the reasons if the agent is not ready. Unreachable peers do not affect
+    readiness. This route is unauthenticated, so the reasons omit addresses and paths; see GET
+    /v1/ring for details.
     """
     served = call.query["for"]
     if served not in ("writes", "ranks"):
-        raise Malformed(f"for: {served[:20]!r} is neither 'writes' nor 'ranks'")
+        raise Malformed(f"for: expected 'writes' or 'ranks', got {served[:20]!r}")
     reasons = [*await _store_reasons(call), *_write_reasons(call.services.queue)]
     if served == "ranks":
         reasons += _rank_reasons(call)
@@ -77,7 +85,7 @@ async def ready(call: Call) -> web.Response:
 
 @Route("GET", "/metrics", "read", media="text/plain")
 async def metrics(call: Call) -> web.Response:
-    """Show metrics in the text format of Prometheus."""
+    """Get metrics in the Prometheus text format."""
     body = generate_latest(call.services.registry)
     return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
 
@@ -86,13 +94,16 @@ async def metrics(call: Call) -> web.Response:
     "POST", "/v1/clock", "admin", (ClockSet,), codes=("unknown_route", "out_of_range"), shard="each"
 )
 async def set_clock(call: Call) -> ClockAnswer:
-    """Set the time of entries, if agent.clock is "manual"."""
+    """Advance the manual clock.
+
+    Requires `agent.clock = "manual"`.
+    """
     clock = call.services.clock
     if clock is None:
         raise NotFound(
             "unknown_route",
-            "the clock of this agent is the system's",
-            hint='agent.clock = "manual" in the configuration makes it settable',
+            "this agent uses the system clock, which cannot be set through the API",
+            hint='set agent.clock = "manual" in the configuration',
         )
     now = (await call.decode(ClockSet)).now
     for present_ms in (clock.now_ms(), call.services.now_ms()):
@@ -108,9 +119,9 @@ async def _store_reasons(call: Call) -> list[str]:
         async with asyncio.timeout(STORE_LOOK_S):
             await call.services.readers.read(lambda snapshot: snapshot.newest_lsn)
     except TimeoutError:
-        return [f"store: no answer within {STORE_LOOK_S:g} s"]
+        return [f"store: no response within {STORE_LOOK_S:g} s"]
     except (sqlite3.Error, RuntimeError):
-        return ["store: can't be read"]
+        return ["store: read failed"]
     return []
 
 
@@ -124,13 +135,13 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
 def _rank_reasons(call: Call) -> list[str]:
     projector = call.services.projector
     if projector.outage:
-        return ["ranks: Redis is down, or refuses"]
+        return ["ranks: Redis is down or rejecting commands"]
     status = projector.status()
     return [] if status.phase in (Phase.FOLLOWING, Phase.WAITING) else [f"ranks: {status.phase}"]
 
 
 class TokenAnswer(msgspec.Struct):
-    """What a token may do: its scopes, on the boards that match the glob `boards`."""
+    """A token's scopes, which apply to boards that match the glob pattern `boards`."""
 
     name: str
     scopes: list[str]
@@ -139,6 +150,6 @@ class TokenAnswer(msgspec.Struct):
 
 @Route("GET", "/v1/token", "read", boards="any")
 async def show_token(call: Call) -> TokenAnswer:
-    """Show what the caller's token may do."""
+    """Get the permissions of the current token."""
     token = call.caller
     return TokenAnswer(token.name, sorted(token.scopes), token.boards)

@@ -6,12 +6,23 @@ from agent.api.consistency import is_position
 from agent.api.http.route import Query
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 
-WINDOW = Query("window", "string", "a window's name (the open one) or id; default: the first one")
-OFFSET = Query("offset", "integer", "how many to leave out from the beginning", 0)
-LIMIT = Query("limit", "integer", "how many to show", PAGE_DEFAULT, 1, PAGE_MEMBERS_MAX)
-NAME_CURSOR = Query("cursor", "string", "go on after this name: `next` of the page before", least=1)
+WINDOW = Query(
+    "window",
+    "string",
+    "Window ID, or a window name to select its current period. Defaults to the board's first"
+    " window.",
+)
+OFFSET = Query("offset", "integer", "Number of items to skip.", 0)
+LIMIT = Query(
+    "limit", "integer", "Maximum number of items to return.", PAGE_DEFAULT, 1, PAGE_MEMBERS_MAX
+)
+NAME_CURSOR = Query("cursor", "string", "The `next` value of the previous page.", least=1)
 AFTER = Query(
-    "after", "string", "wait until the read includes the write of this position (2 s)", least=1
+    "after",
+    "string",
+    "A write's `position`. Waits until the read includes that write, or fails with"
+    " `too_stale` after `api.after_wait_s` (default 2 s).",
+    least=1,
 )
 AFTER_OR_CURSOR = Query(
     "after",
@@ -20,12 +31,27 @@ AFTER_OR_CURSOR = Query(
     least=1,
     resolve=lambda text: "after" if is_position(text) else "cursor",
 )
-MAX_LAG = Query("max_lag_ms", "integer", "refuse an answer that is staler than this (too_stale)")
-ACK = Query("ack", "string", "`local`, or `replicated`: another region durably has it", "local")
-PARTIAL = Query("partial", "boolean", "count what can be counted, and list what is refused", False)
-DRY_RUN = Query("dry_run", "boolean", "say what would happen, and change nothing", False)
-SHARD = Query("shard", "integer", "of a ring with shards: ask that one alone")
-GENERATION = Query("generation", "integer", "of the board; default: the present one")
+MAX_LAG = Query(
+    "max_lag_ms",
+    "integer",
+    "Fail with `too_stale` if the data lags by more milliseconds than this.",
+)
+ACK = Query(
+    "ack",
+    "string",
+    "`local` waits until the write is durable on this agent; `replicated` also waits for another"
+    " region.",
+    "local",
+)
+PARTIAL = Query(
+    "partial",
+    "boolean",
+    "Accept the valid entries of a batch and list the others in `refused`.",
+    False,
+)
+DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anything.", False)
+SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
+GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
 
 CLOSED_CODES = ("removed", "leaving", "fork")
 """Why an agent takes no writes any more."""

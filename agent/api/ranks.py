@@ -38,25 +38,32 @@ RANK_ENTRIES_MAX = 100  # of one write: one call reads all
 
 
 CURSOR = Query(
-    "cursor", "string", "`next` or `previous` of a page: whatever moves meanwhile", least=1
+    "cursor",
+    "string",
+    "The `next` or `previous` value of a page. Stays valid while ranks change.",
+    least=1,
 )
-PREVIOUS = Query("previous", "boolean", "also its rank in the window before", False)
+PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previous window.", False)
 EXACT = Query(
     "exact",
     "boolean",
-    "`false`: an estimate will do, far down the board; without it: while there is too much to do",
+    "`false` allows an estimated rank far down a sharded board; `true` forbids it. By default,"
+    " ranks are estimated only during overload.",
 )
-NEIGHBORS = Query("neighbors", "integer", "how many to show on each side", 0, 0, NEIGHBORS_MAX)
+NEIGHBORS = Query(
+    "neighbors", "integer", "Number of neighbors to return on each side.", 0, 0, NEIGHBORS_MAX
+)
 
 
 class MemberAnswer(WindowAnswer):
-    """A member's rank. `top_percent` is 100 x rank / total; `neighbors` are ranked around it.
+    """A member's rank and score.
 
-    `previous` is there where it was asked for: null where the member was not ranked in the window
-    before, or that is kept no longer.
+    `top_percent` is 100 x rank / total. `neighbors` lists the adjacent members. `previous` is
+    included on request and is null if the member was unranked in the previous window or that window
+    has expired.
 
-    `exact` is false where the rank is an estimate, or scores are and ranks go by them. `rounded` is
-    there on boards of counts: the score for people.
+    `exact` is false if the rank or the underlying scores are estimates. On boards that count actors
+    or trends, `rounded` abbreviates the score for display (12K).
     """
 
     member: str
@@ -80,11 +87,11 @@ class MemberAnswer(WindowAnswer):
     answer=PageAnswer,
     query=(WINDOW, OFFSET, LIMIT, CURSOR, AFTER, MAX_LAG),
     codes=RANK_CODES,
-    headers=(("If-None-Match", "the ETag of a page: 304 where it is still the same"),),
+    headers=(("If-None-Match", "ETag of a cached page. Returns 304 if it is unchanged."),),
     statuses=(200, 304),
 )
 async def show_page(call: Call) -> web.Response:
-    """Show a page of a window of a board, best first."""
+    """List a window's members in rank order."""
     services, query = call.services, call.query
     placed = await placed_after(call, call.path("board"), query["window"])
     async with services.room_for(query["limit"]):
@@ -121,7 +128,7 @@ async def _page_at(call: Call, placed: BoardWindow) -> web.Response:
 async def _page_from(call: Call, placed: BoardWindow) -> web.Response:
     services, query = call.services, call.query
     if query["offset"]:
-        raise Malformed("offset: does not go with `cursor`")
+        raise Malformed("offset: cannot be combined with `cursor`")
     services.overload.check(Reads.RANKS)
     cursor = parse_cursor(query["cursor"], placed)
     view = await services.ranks.page_from(placed, cursor, query["limit"])
@@ -168,7 +175,7 @@ async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnsw
     codes=(*RANK_CODES, "not_ranked"),
 )
 async def show_member(call: Call) -> MemberAnswer:
-    """Show a member's rank and score, with its neighbours."""
+    """Get a member's rank, score and neighbors."""
     services, query, member = call.services, call.query, call.path("member")
     name_bytes(member)
     services.overload.check(Reads.RANKS)
@@ -296,9 +303,9 @@ def _not_ranked(services: Services, placed: BoardWindow, member: str, total: int
     )
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
     if services.queue.state.bans.hides(member.encode(), board):
-        error.hint = "it is banned: its score shows again when the ban is lifted"
+        error.hint = "the member is banned; its score reappears when the ban is lifted"
     elif placed.board.scoring.unranked:
-        error.hint = "tallyring explain shows why, if it has entries"
+        error.hint = "if the member has entries, tallyring explain shows why it is unranked"
     elif others and not placed.counted.series.endless:
         error.hint = "other windows: " + ", ".join(f"window={name}" for name in others)
     return error

@@ -102,15 +102,15 @@ def _counted(group: Group, indexes: Container[int] | None = None) -> Counter[tup
 
 
 def _limited(group: Group, member: str, count: int, rate: Rate, over_s: float) -> RateLimited:
-    limit = f"{rate.per_member} entries in {rate.per_s} s"
-    text = f"{member[:80]!r} is over the board's rate on this agent, {limit}"
+    limit = f"{rate.per_member} entries per {rate.per_s} s"
+    text = f"{member[:80]!r} exceeded the board's rate limit of {limit} on this agent"
     if count > rate.per_member:
         wait_s = rate.per_s
         text += f"; this request alone has {count}"
     else:
         wait_s = max(1, ceil(over_s))
     error = RateLimited(text, field="member", retry_after_s=wait_s)
-    error.hint = "send fewer at once" if count > rate.per_member else "send it again after a while"
+    error.hint = "send smaller batches" if count > rate.per_member else "retry later"
     places = zip(group.indexes, group.entries, strict=True)
     indexes = [index for index, entry in places if entry.member == member]
     error.errors = tuple(

@@ -21,17 +21,17 @@ BOARDS_NAMED_MAX = 1_000
 
 
 class RebuildRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The boards to refill; empty: all."""
+    """The boards to rebuild. An empty list selects all boards."""
 
     boards: Annotated[list[str], msgspec.Meta(max_length=BOARDS_NAMED_MAX)] = []
 
 
 class RebuildAnswer(msgspec.Struct):
-    """The windows that are being filled now.
+    """The progress of Redis rebuilds.
 
-    `phase` is what the projector does. `boards` are those of which a window is being filled, `done`
-    and `total` the members of these windows; `total` is null until it is known. `rebuild` is the
-    one that was asked for; null without any, and where this agent doesn't know it (any more).
+    `phase` is the projector's state and `boards` lists the boards being rebuilt. `done` and `total`
+    count members in the affected windows; `total` is null until known. `rebuild` describes the
+    requested rebuild and is null if no ID was given or the agent does not know it.
     """
 
     phase: str
@@ -76,7 +76,10 @@ def _merged(_: Call, parts: Sequence[RebuildAnswer]) -> RebuildAnswer:
     merge=_merged,
 )
 async def start_rebuild(call: Call) -> RebuildAnswer:
-    """Refill some or all boards in the region's Redis; old data is served meanwhile."""
+    """Rebuild boards in the region's Redis.
+
+    Existing data is served until the rebuild completes.
+    """
     projector, request = call.services.projector, await call.decode(RebuildRequest, optional=True)
     if not request.boards:
         call.caller.check_all_boards()
@@ -88,10 +91,10 @@ async def start_rebuild(call: Call) -> RebuildAnswer:
         status = projector.status()
         raise Unavailable(
             "rebuilding" if status.phase == Phase.REBUILDING else "busy",
-            f"this agent does not fill Redis now: {status.error or status.phase}",
-            hint="ask the agent of the region that does: GET /v1/ring names it under `ranks`"
+            f"this agent is not currently writing to Redis: {status.error or status.phase}",
+            hint="use the agent that holds the Redis lease; see GET /v1/ring"
             if status.phase == Phase.WAITING
-            else "try again when Redis is written again: GET /v1/ring shows it under `ranks`",
+            else "retry when writes to Redis resume; see GET /v1/ring",
         )
     return _answer(call, id_)
 
@@ -100,12 +103,12 @@ async def start_rebuild(call: Call) -> RebuildAnswer:
     "GET",
     "/v1/rebuild",
     "admin",
-    query=(Query("id", "string", "the `id` of a rebuild: also how far that one is"),),
+    query=(Query("id", "string", "ID of a rebuild whose progress to include."),),
     boards="any",
     merge=_merged,
 )
 async def show_rebuild(call: Call) -> RebuildAnswer:
-    """Show which boards are being refilled, and the progress."""
+    """Get the progress of Redis rebuilds."""
     return _answer(call, call.query["id"])
 
 

@@ -34,7 +34,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 
 class ResultAnswer(msgspec.Struct):
-    """A kept result: when it happened, when it was accepted, and whether it is retracted."""
+    """A stored result, with its event time, acceptance time and retraction status."""
 
     key: str
     score: int
@@ -45,7 +45,7 @@ class ResultAnswer(msgspec.Struct):
 
 
 class ResultsAnswer(WindowAnswer):
-    """A page of a member's results in a window, in the order of their keys' bytes."""
+    """A page of a member's results in a window, sorted bytewise by key."""
 
     member: str
     results: list[ResultAnswer]
@@ -53,11 +53,11 @@ class ResultsAnswer(WindowAnswer):
 
 
 class RetractionAnswer(msgspec.Struct):
-    """A result that is retracted, or with `dry_run` would be.
+    """The outcome of a retraction or its dry run.
 
-    `changed`: whether it still stood somewhere. `windows`: in which. `score`: by window that holds
-    the result, the member's score afterwards (with `dry_run` as it is); null where none of its
-    results stands.
+    `changed` is true if the result still counted in any window; `windows` lists those windows.
+    `score` is the member's new score (current score in a dry run) in each window that contains the
+    result, or null if no results remain.
     """
 
     board: str
@@ -81,7 +81,7 @@ class RetractionAnswer(msgspec.Struct):
     shard="member",
 )
 async def list_results(call: Call) -> ResultsAnswer:
-    """List a member's kept results, in pages."""
+    """List a member's stored results."""
     placed, member, spaces, fresh = await find_cells(call, _check_keeps)
     cursor, limit = call.query["cursor"], call.query["limit"]
     start = b"" if cursor is None else key_bytes(cursor)
@@ -124,7 +124,7 @@ def _result(
     shard="member",
 )
 async def retract_result(call: Call) -> RetractionAnswer:
-    """Retract a result in every region and window, for good."""
+    """Permanently retract a result in every region and window."""
     services, name, dry_run = call.services, call.path("board"), bool(call.query["dry_run"])
     state = services.queue.state
     board = state.catalog.board(name)
@@ -135,9 +135,9 @@ async def retract_result(call: Call) -> RetractionAnswer:
     if not found:
         raise NotFound(
             "unknown_result",
-            f"key: member {call.path('member')[:80]!r} has no result {call.path('key')[:80]!r} on"
-            f" board {name!r} here",
-            hint="it may still be on its way, or its windows are kept no longer",
+            f"key: result {call.path('key')[:80]!r} of member {call.path('member')[:80]!r} was not"
+            f" found on board {name!r}",
+            hint="the result may not have replicated yet, or its windows may have expired",
         )
     changed = any(stands for _, stands in found.values())
     if not dry_run:
@@ -189,6 +189,6 @@ def _check_keeps(board: Board) -> None:
     assert board.definition is not None
     if board.definition.results != "keep":
         raise Malformed(
-            f"board: {board.name!r} does not keep its results",
-            hint='define it with "results": "keep"; that can\'t be changed on a running board',
+            f"board: {board.name!r} does not store individual results",
+            hint='set "results": "keep" when creating or resetting the board',
         )

@@ -66,7 +66,7 @@ RESOURCES = (
 
 @Route("GET", "/openapi.json", "read", boards="any")
 async def show_openapi(call: Call) -> web.Response:
-    """Show this document."""
+    """Get the OpenAPI document."""
     return call.answer(encoded(ROUTES))
 
 

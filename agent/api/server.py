@@ -66,7 +66,7 @@ class AgentServer(BoundedServer):
     def __init__(self, origins: tuple[str, ...], tracing: Tracing | None = None) -> None:
         self.cors = Cors(origins)
         self.tracing = tracing
-        self._step = "opening its files"
+        self._step = "opening the database"
         self._start_ended = asyncio.Event()
         super().__init__(self._wait, self.cors.add_headers)
 
@@ -95,7 +95,7 @@ class AgentServer(BoundedServer):
                 return answer_to(request, ReadyAnswer(False, [f"starting: {self._step}"]), 503)
         await is_set_within(self._start_ended, START_S)
         if self.request_handler == self._wait:
-            why, hint = f"this agent is starting: {self._step}", "GET /readyz says how far it is"
+            why, hint = f"agent is starting: {self._step}", "GET /readyz reports startup progress"
             response = problem_response(Unavailable("busy", why, hint=hint))
             _end_body(request, response)
             return response
@@ -183,7 +183,7 @@ def _target(route: Route, counts: Counts) -> _Target:
 async def _expected(request: web.BaseRequest) -> None:
     """Answer `Expect: 100-continue`, so that the client sends the body."""
     if request.headers["Expect"].lower() != "100-continue":
-        raise Malformed("Expect: only 100-continue is known")
+        raise Malformed("Expect: only 100-continue is supported")
     if request.transport is not None:
         request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 

@@ -80,9 +80,11 @@ class Services:
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
     counts: Counts = field(default_factory=Counts)
     rates: Rates = field(default_factory=lambda: Rates(time.monotonic))
-    bodies: Shares = field(default_factory=lambda: Shares("bytes of bodies", BODIES_BYTES_MAX))
+    bodies: Shares = field(
+        default_factory=lambda: Shares("buffered request bytes", BODIES_BYTES_MAX)
+    )
     peer_bodies: Shares = field(
-        default_factory=lambda: Shares("bytes of messages", PEER_BODIES_BYTES_MAX)
+        default_factory=lambda: Shares("buffered peer message bytes", PEER_BODIES_BYTES_MAX)
     )
     exports: Shares = field(default_factory=lambda: Shares("exports", EXPORTS_MAX))
     large_answers: asyncio.Semaphore = field(
@@ -155,8 +157,9 @@ def window_of(services: Services, state: State, board: Board, text: str | None) 
         over = placed.expires_ms if placed.expires_ms is not None else placed.window.end_ms
         raise NotFound(
             "unknown_window",
-            f"window: {placed.window.id!r} of board {board.name!r} was kept until {rfc3339(over)}",
-            hint="`keep` in the board's definition says how long windows stay after their grace",
+            f"window: {placed.window.id!r} of board {board.name!r} expired at {rfc3339(over)}",
+            hint="`keep` in the board definition sets how long windows are retained after their"
+            " grace period",
         )
     return placed
 

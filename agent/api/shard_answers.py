@@ -57,12 +57,12 @@ _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 @Route("POST", "/v1/shard/{call}", None, codes=("too_large",), media="application/octet-stream")
 async def answer_calls(call: Call) -> web.Response:
-    """Answer calls of another shard of this region."""
+    """Handle calls from another shard in this region (internal)."""
     services, name = call.services, call.path("call")
     services.auth.check_shard(call.request)
     kind = CALLS.get(name)
     if kind is None:
-        raise NotFound("unknown_route", f"there is no call {name[:80]!r} between shards")
+        raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
     body = await call.receive(PEER_BODIES_BYTES_MAX // 2, services.peer_bodies)
     answers = await asyncio.gather(
         *(kind.answer(services, request) for request in _requests.decode(body))
@@ -75,7 +75,7 @@ async def serve_in_shard(call: Call, route: Route) -> object | None:
     shards = call.services.shards
     one = call.query.get("shard")
     if one is not None and one >= shards.count:
-        raise Malformed(f"shard: {one} is none of the {shards.count} of this ring")
+        raise Malformed(f"shard: {one} is outside 0..{shards.count - 1}")
     if shards.count == 1 or CALLER in call.request.headers:
         return None
     if one is not None:
@@ -134,7 +134,7 @@ async def complete_in_shards(call: Call, route: Route) -> None:
             if isinstance(reply, BaseException):
                 raise _in_part(str(reply))
             if reply.status >= 300:
-                raise _in_part(f"shard {shard} has refused: HTTP status {reply.status}")
+                raise _in_part(f"shard {shard} returned HTTP status {reply.status}")
 
 
 async def _merged(
@@ -148,8 +148,8 @@ async def _merged(
         end = query["offset"] + (query["limit"] or PAGE_DEFAULT)
         if end > PAGE_MEMBERS_MAX:
             raise Malformed(
-                f"offset: with `limit` it ends at {end}, at most {PAGE_MEMBERS_MAX}",
-                hint="on a ring with shards ask each `shard` for the rest",
+                f"offset: offset + limit is {end}; the maximum is {PAGE_MEMBERS_MAX}",
+                hint="to page further on a sharded ring, query each `shard` separately",
             )
         query |= {"offset": 0, "limit": end}
     given = {name: value for name, value in query.items() if value is not None}
@@ -197,8 +197,8 @@ def _check_whole(call: Call, route: Route, replies: Sequence[Reply | BaseExcepti
 
 def _in_part(why: str, hint: str = "") -> Indefinite:
     """What some shards have done, and others have not."""
-    hint = hint or "repeat it: that does the rest"
-    return Indefinite(f"done in a part of the shards: {why}", hint=hint)
+    hint = hint or "retry the request to apply it to the remaining shards"
+    return Indefinite(f"applied to only some shards: {why}", hint=hint)
 
 
 async def _pass_on(call: Call, *shards: int, path: str = "") -> Sequence[Reply | BaseException]:
@@ -278,5 +278,7 @@ def _placed(services: Services, request: ShardQueries | ShardMembers) -> BoardWi
         or (board.generation, board.version) != (request.generation, request.version)
     ):
         shard = services.shards.own
-        raise Unavailable("rebuilding", f"shard {shard} gets the definition of {request.board!r}")
+        raise Unavailable(
+            "rebuilding", f"shard {shard} is still syncing the definition of {request.board!r}"
+        )
     return board.place(board.resolve(request.window, services.board_now_ms()))

@@ -197,8 +197,8 @@ class Shards:
         for part in _parts([request for request, _ in calls]):
             try:
                 if asyncio.get_running_loop().time() - asked_s > WAITED_S:
-                    why = f"shard {subject[0]} does not answer"
-                    raise Unavailable("busy", why, hint="try again in some seconds")
+                    why = f"shard {subject[0]} is not responding"
+                    raise Unavailable("busy", why, hint="retry in a few seconds")
                 answers += await self._ask_part(*subject, part)
             except (Refused, Indefinite) as error:  # the calls before it may have succeeded
                 failure = msgspec.Raw(_encode(Failure.of(error)))
@@ -208,7 +208,7 @@ class Shards:
     async def _ask_part(self, shard: int, name: str, requests: Sequence[bytes]) -> list[Answered]:
         body = _encode([msgspec.Raw(request) for request in requests])
         reply = await self.send(shard, "POST", PATH + name, body)
-        why = f"shard {shard} answers with HTTP status {reply.status}"
+        why = f"shard {shard} returned HTTP status {reply.status}"
         if reply.status == 500:  # one of the calls failed; others may have been counted
             raise Indefinite(why)
         if reply.status != 200:
@@ -279,11 +279,11 @@ class Shards:
             except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
                 continue  # it may run on another machine by now
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                raise Indefinite(f"shard {shard} gave no answer: {words_of(error)}") from None
+                raise Indefinite(f"shard {shard} did not respond: {words_of(error)}") from None
         raise Unavailable(
             "busy",
-            f"shard {shard} of this region can't be reached",
-            hint="try again in a second; GET /v1/ring says where each shard is looked for",
+            f"shard {shard} of this region is unreachable",
+            hint="retry shortly; GET /v1/ring lists the address of each shard",
         )
 
 
@@ -342,8 +342,8 @@ class ShardCall(Generic[Request, Answer]):
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise
-            why = f"shard {shard} gave no answer: {words_of(error)}"
-            raise Unavailable("busy", why, hint="try again in a second") from None
+            why = f"shard {shard} did not respond: {words_of(error)}"
+            raise Unavailable("busy", why, hint="retry shortly") from None
         return self._answers.decode(answer)  # type: ignore[no-any-return]
 
     async def ask_others(self, shards: Shards, request: Request) -> list[Answer]:

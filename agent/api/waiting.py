@@ -117,7 +117,7 @@ async def _stored(services: Services, position: Position, until_s: float) -> Non
 def _late(services: Services, position: Position) -> Unavailable:
     return Unavailable(
         "too_stale",
-        f"after: the write {str(position)!r} did not arrive here"
-        f" within {services.config.api.after_wait_s:g} s",
-        hint="try again, or read without `after`",
+        f"after: write {str(position)!r} did not become visible on this agent within"
+        f" {services.config.api.after_wait_s:g} s",
+        hint="retry, or read without `after`",
     )

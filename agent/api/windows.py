@@ -37,7 +37,7 @@ Ids = Mapping[str, set[str]]
 
 
 class FinalOfWindow(msgspec.Struct):
-    """A window's certified final in short. `certified_at` is when the first agent certified it."""
+    """A summary of final standings. `certified_at` is when the first agent certified them."""
 
     version: int
     hash: str
@@ -47,12 +47,13 @@ class FinalOfWindow(msgspec.Struct):
 
 
 class WindowState(msgspec.Struct):
-    """One window of a board. It takes entries of its time until `closes_at`, here; its ranks are
-    kept until `expires_at`. All times are null for `all`, the last two for sliding windows, and all
-    of an earlier generation's.
+    """A window and its state on this agent.
 
-    `state` is this agent's. `waits_for` is there where a window is closed and not certified yet, or
-    is certified anew, and names the agents that it waits for; `final` where it is certified.
+    The window accepts entries until `closes_at`, and its ranks are retained until `expires_at`.
+    Both are null for sliding windows. All times are null for `all` and for earlier generations.
+
+    While certification or a revision is pending, `waits_for` lists the agents it is waiting for.
+    `final` is present once the window is certified.
     """
 
     window: str
@@ -66,9 +67,9 @@ class WindowState(msgspec.Struct):
 
 
 class WindowsAnswer(msgspec.Struct):
-    """A part of the list of a board's windows: in the definition's order, the newest first.
+    """A page of a board's windows, in definition order and then newest first.
 
-    `total` is how many there are: those that are open, that hold anything, or that have a final.
+    `total` counts the windows that are open, contain data or have final standings.
     """
 
     board: str
@@ -128,7 +129,7 @@ def _merged_state(parts: Sequence[WindowState | None]) -> WindowState:
     merge=_merged,
 )
 async def list_windows(call: Call) -> WindowsAnswer:
-    """List the windows of a board that are open, hold anything, or have a final."""
+    """List a board's windows that are open, contain data or have final standings."""
     services = call.services
     state, now_ms = services.queue.state, services.board_now_ms()
     known = board_of(call)

@@ -41,13 +41,13 @@ _QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"(?:; *[a-z*].*)?')
 
 
 class EntryAnswer(msgspec.Struct):
-    """What became of one entry: the member's score afterwards, by window.
+    """The outcome of one entry. `score` is the member's new score per window.
 
-    `late` lists windows of the entry's time that are closed, where there are some. `superseded`
-    lists windows in which another entry of the member stands: a newer one (`latest`), or one at
-    least as good (`best`). `duplicate` is there where the key was counted before, at `counted_at`:
-    then nothing was counted now. `rounded` is there on boards of counts: the same scores for
-    people. `rank` is there where it was asked for and the rank store got to it in time.
+    The optional fields are present only when they apply. `late` lists closed windows that contain
+    the event time. `superseded` lists windows in which another entry wins: a newer one (`latest`)
+    or one at least as good (`best`). `duplicate` means that the idempotency key was already
+    counted, at `counted_at`. `rounded` abbreviates counts for display (12K). `rank` is included if
+    it was requested and available in time.
     """
 
     member: str
@@ -103,11 +103,13 @@ def take_header_key(call: Call, entry: Entry | None) -> None:
     if key is None:
         return
     if entry is None:
-        raise Malformed("goes with a single entry; a batch has `key` in each", field=KEY_HEADER)
+        raise Malformed(
+            "only valid for a single entry; in a batch, set `key` on each entry", field=KEY_HEADER
+        )
     if entry.key != key and (quoted := _QUOTED_KEY.fullmatch(key)):
         key = re.sub(r"\\(.)", r"\1", quoted[1])
     if entry.key not in (None, key):
-        raise Malformed("differs from the entry's own `key`", field=KEY_HEADER)
+        raise Malformed("does not match `key` in the body", field=KEY_HEADER)
     entry.key = key
 
 
@@ -143,7 +145,7 @@ async def submit(call: Call, *groups: Group, refused: Sequence[EntryError] = ())
     services, shards = call.services, call.services.shards
     ack, partial = call.query.get("ack", "local"), bool(call.query.get("partial"))
     if ack not in ("local", "replicated"):
-        raise Malformed(f"{ack[:20]!r} is neither 'local' nor 'replicated'", field="ack")
+        raise Malformed(f"expected 'local' or 'replicated', got {ack[:20]!r}", field="ack")
     services.counts.refused += len(refused)
     if shards.count == 1 or not groups:
         counted = await _count(services, groups, partial=partial, replicated=ack == "replicated")
@@ -300,13 +302,13 @@ def _refused_with(error: BaseException, places: Iterable[int]) -> list[EntryErro
     assert isinstance(error, Refused | Indefinite)
     named = {each.index: each for each in getattr(error, "errors", ())}
     if isinstance(error, Indefinite):
-        hint = "send it again with the same `key` and `at`: it counts once"
-        text = f"it may have been counted: {error.detail}"
+        hint = "retry with the same `key` and `at`; without a key, a retry may count twice"
+        text = f"the entry may have been counted: {error.detail}"
         return [named.get(at) or EntryError(at, error.code, text, hint) for at in places]
     code, text, hint = error.code, error.detail, error.hint
     if named:
-        code, hint = "not_counted", "nothing is wrong with it: send it again without the other one"
-        text = f"not counted, as another entry of its shard was refused: {text}"
+        code, hint = "not_counted", "resend this entry without the rejected one"
+        text = f"not counted because another entry for the same shard was rejected: {text}"
     return [named.get(at) or EntryError(at, code, text, hint) for at in places]
 
 
@@ -330,9 +332,9 @@ async def _wait_replicated(
     state, timeout_s = receipt.state, services.config.gossip.replicated_s
     if not await services.peers.replicated(state.inc, state.seq, timeout_s):
         raise NotReplicated(
-            f"stored in this region; no other one has confirmed it within {timeout_s:g} s",
-            hint="it will be replicated; sent again with its `key` and `at` it counts once,"
-            " without one it would count twice",
+            f"stored in this region, but not confirmed by another region within {timeout_s:g} s",
+            hint="replication continues in the background; retry only with the same `key` and"
+            " `at`, because a retry without a key may count twice",
             errors=tuple(errors),
         )
 

@@ -18,6 +18,7 @@ from aiohttp import web
 from structlog.testing import capture_logs
 
 from agent.api import live
+from agent.api.health import raised
 from agent.api.http import auth
 from agent.api.http.auth import CHECK_AGAIN_S, Auth, read_tokens
 from agent.api.http.route import Route
@@ -158,8 +159,12 @@ async def test_every_route_knows_what_a_token_for_some_boards_may_do(api: Api) -
 @pytest.mark.parametrize(
     ("path", "body", "says"),
     [
-        ("/v1/entries", {"entries": [ADD | {"board": "other"}]}, "'eu-*', not for 'other'"),
-        ("/v1/rebuild", {"boards": ["other"]}, "'eu-*', not for 'other'"),
+        (
+            "/v1/entries",
+            {"entries": [ADD | {"board": "other"}]},
+            "'eu-*' and cannot access 'other'",
+        ),
+        ("/v1/rebuild", {"boards": ["other"]}, "'eu-*' and cannot access 'other'"),
         ("/v1/rebuild", None, "all boards"),
         ("/v1/ring/leave", None, "all boards"),
     ],
@@ -428,3 +433,12 @@ async def test_removing_the_last_token_revokes_it(api, tokens_file, text):
 async def test_the_manual_clock_rejects_unix_seconds(api):
     response = await call(api, "boss", "POST", "/v1/clock", {"now": api.services.now_ms() // 1_000})
     assert "milliseconds" in response.body["detail"]
+
+
+async def test_an_unusable_tokens_file_raises_an_alarm_until_it_is_fixed(api, tokens_file):
+    for break_file in (tokens_file.unlink, lambda: tokens_file.write_text("[[token")):
+        break_file()
+        ring = await call(api, "boss", "GET", "/v1/ring")
+        assert any("auth.tokens_file" in alarm for alarm in ring.body["alarms"])
+        tokens_file.write_text(TOKENS)
+        assert not raised(api.services)["tokens_file"]

@@ -195,7 +195,7 @@ async def test_a_rate_refuses_whole_requests(api: Api) -> None:
     over = await api.post("/v1/boards/rated/entries", {"member": "m", "add": 1})
     assert (over.status, over.code, over.body["definite"]) == (429, "rate_limited", True)
     assert int(over.headers["Retry-After"]) in range(1, 1201)
-    assert "3 entries in 3600 s" in over.body["detail"]
+    assert "3 entries per 3600 s" in over.body["detail"]
     assert "errors" not in over.body
     batch = {"entries": [{"member": "n", "add": 1}, {"member": "m", "add": 1}]}
     both = await api.post("/v1/boards/rated/entries", batch)

@@ -99,7 +99,7 @@ async def test_names_that_clients_take_out_of_paths_are_nobodys(api: Api) -> Non
     assert refused(await send(api, "/v1/boards/kept/entries", *kept)) == [(0, "malformed")]
     answer = await api.post("/v1/counters", {"..": 1})
     assert (answer.status, answer.code) == (400, "malformed")
-    assert "no name" in answer.body["detail"]
+    assert "URL paths" in answer.body["detail"]
 
 
 async def test_several_boards_are_refused_each_for_itself(api: Api) -> None:

@@ -157,7 +157,7 @@ async def test_what_only_the_replaced_database_had_can_be_imported(
         url = ring["b"].url
         arguments = ("--quarantine", done["moved_to"], "--url", url)
         code, output = await run("import", *arguments)  # before a writes as somebody else
-        assert (code, "may write as the incarnation" in output) == (1, True)
+        assert (code, "still in the ring" in output) == (1, True)
         await ring.start("a")
         await add(session, ring["a"], "m", 1)
         await show(session, ring, {"m": 61})
@@ -309,7 +309,7 @@ async def test_bad_imports_are_refused_whole(session: aiohttp.ClientSession) -> 
         before = ring["a"].cells
         for wrong, detail in (
             ({"ring": "other"}, "the file is of ring 'other'"),
-            ({"incarnation": "x"}, "not a hexadecimal number"),
+            ({"incarnation": "x"}, "hexadecimal number"),
             ({"rows": [good, [*good[:2], "", 1, 1, ""]]}, "rows[1]: row: slot of 0 bytes"),
             ({"rows": [["A" * 800, *good[1:]]]}, "rows[0]: space of 600 bytes"),
             ({"rows": [good[:5]]}, "rows[0]"),

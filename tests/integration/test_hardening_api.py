@@ -141,7 +141,7 @@ async def test_a_body_that_does_not_arrive_is_given_up(
         )
         status, problem = await caller.answer()
         assert (status, problem["code"]) == (400, "malformed")
-        assert "did not arrive" in problem["detail"]
+        assert "not received" in problem["detail"]
         assert await caller.ended()
     assert api.queue.state.lsn == before
 
@@ -175,7 +175,7 @@ async def test_many_lists_in_a_small_body_are_refused_by_their_length(
 
 
 @pytest.mark.parametrize(
-    ("entries", "says"), [(60, "entries[0].data: 2702 bytes packed"), (300, "in one request")]
+    ("entries", "says"), [(60, "entries[0].data: 2702 bytes packed"), (300, "per request")]
 )
 async def test_many_lists_in_a_batch_are_refused_one_entry_after_the_other(
     api: Api, entries: int, says: str
@@ -219,7 +219,7 @@ async def test_a_long_list_is_refused_by_its_length_where_no_batch_belongs(
     finally:
         tracemalloc.stop()
     assert (answer.status, answer.code) == (413, "too_large")
-    assert "body: over" in answer.body["detail"]
+    assert "body: exceeds" in answer.body["detail"]
     assert peak < 10 * 2**20
 
 

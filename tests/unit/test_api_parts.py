@@ -96,7 +96,7 @@ def test_an_unknown_region_is_staler_than_any_limit() -> None:
     fresh = freshness_of({"eu": 10_000, "us": None}, 10_000)
     assert fresh.as_of["us"] is None
     assert fresh.max_lag_ms is None
-    with pytest.raises(Unavailable, match="nothing is known yet of us"):
+    with pytest.raises(Unavailable, match="unknown for us"):
         fresh.require(10**9)
     assert freshness_of({}, 10_000).max_lag_ms is None
 
@@ -142,13 +142,13 @@ class Nested(msgspec.Struct, forbid_unknown_fields=True):
 @pytest.mark.parametrize(
     ("type_", "body", "hint"),
     [
-        (Items, {"entires": []}, "known here: entries"),
-        (Items, {"entries": [{"member": "m", "ad": 1}]}, "known here: member, add"),
-        (Items, {"entries": ["m"]}, "known here: member, add"),
-        (Definition, {"rule": "sum", "ties": "random"}, "known here: first, last, member, shared"),
+        (Items, {"entires": []}, ": entries"),
+        (Items, {"entries": [{"member": "m", "ad": 1}]}, ": member, add"),
+        (Items, {"entries": ["m"]}, ": member, add"),
+        (Definition, {"rule": "sum", "ties": "random"}, ": first, last, member, shared"),
         (Nested, {"items": [{"entries": [{"member": "m"}, {"name": "m"}]}]}, "member, add"),
-        (Nested, {"items": [], "by_name": {"x": {"entry": []}}}, "known here: entries"),
-        (Nested, {"items": [], "by_names": {}}, "known here: items, by_name"),
+        (Nested, {"items": [], "by_name": {"x": {"entry": []}}}, ": entries"),
+        (Nested, {"items": [], "by_names": {}}, ": items, by_name"),
     ],
 )
 def test_what_is_unknown_is_told_with_what_is_known(type_: Any, body: Any, hint: str) -> None:

@@ -79,7 +79,7 @@ def test_an_origin_that_no_browser_sends_is_refused(origin: str) -> None:
 
 def test_pages_of_other_origins_need_a_tokens_file() -> None:
     origins = ["https://play.example", "http://localhost:3000", "http://[::1]:8080"]
-    with pytest.raises(ConfigError, match=r"api\.origins: needs auth\.tokens_file"):
+    with pytest.raises(ConfigError, match=r"api\.origins: .*auth\.tokens_file"):
         _parsed(api={"origins": origins})
     config = _parsed(api={"origins": origins}, auth={"tokens_file": "tokens.toml"})
     assert config.api.origins == tuple(origins)

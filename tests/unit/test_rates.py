@@ -51,7 +51,7 @@ def test_a_bucket_empties_and_fills_up_again() -> None:
     with pytest.raises(RateLimited) as caught:
         limited.take("m")
     assert caught.value.retry_after_s == 2
-    assert "5 entries in 10 s" in caught.value.detail
+    assert "5 entries per 10 s" in caught.value.detail
     limited.take("other")
     limited.now_s += 0.9
     with pytest.raises(RateLimited):
@@ -92,7 +92,7 @@ def test_more_at_once_than_the_bucket_holds_says_so() -> None:
     with pytest.raises(RateLimited) as caught:
         limited.take(*["m"] * 6)
     assert "this request alone has 6" in caught.value.detail
-    assert caught.value.hint == "send fewer at once"
+    assert caught.value.hint == "send smaller batches"
 
 
 def test_what_is_refused_for_something_else_is_given_back() -> None:

@@ -62,7 +62,7 @@ def test_each_shard_has_a_ring_a_port_and_a_folder_of_its_own() -> None:
     assert (third.listen, third.advertise) == (("10.0.0.7", 7403), "http://10.0.0.7:7403")
     assert third.ring.seeds == ("https://us.example:445", "http://[::1]:7403")
     assert third.ring.machines == ("http://10.0.0.7:7401",)
-    assert third.agent.data_dir == Path("data/shard-2-of-4")
+    assert third.agent.data_dir == Path("/srv/data/shard-2-of-4")
     assert third.ring.name == "game~2.4"
     assert ring_name(third.ring.name) == ring_name("game") == "game"
     whole = config(shards=1)

@@ -51,16 +51,18 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Refuse (Forbidden) a board that the token is not for."""
         if not self.allows(board):
             raise Forbidden(
-                f"token {self.name!r} is for boards {self.boards!r}, not for {board[:80]!r}",
-                hint="use a token whose `boards` in the agent's tokens file matches this name",
+                f"token {self.name!r} is restricted to boards {self.boards!r} and cannot access"
+                f" {board[:80]!r}",
+                hint="use a token whose `boards` pattern in the tokens file matches this board",
             )
 
     def check_all_boards(self) -> None:
         """Refuse (Forbidden) a token for some boards where all are concerned."""
         if self.boards != "*":
             raise Forbidden(
-                f"token {self.name!r} is for boards {self.boards!r}, and this concerns all boards",
-                hint="use a token for all boards: one without `boards` in the agent's tokens file",
+                f"token {self.name!r} is restricted to boards {self.boards!r}, but this request"
+                " requires access to all boards",
+                hint="use a token without a `boards` restriction in the tokens file",
             )
 
 
@@ -135,8 +137,8 @@ class Auth:
         token = self._token(headers.get("Authorization", ""))
         if scope not in token.scopes:
             raise Forbidden(
-                f"token {token.name!r} has no scope {scope!r}, only {sorted(token.scopes)}",
-                hint=f"use a token with {scope!r} in its `scopes`, in the agent's tokens file",
+                f"token {token.name!r} lacks scope {scope!r} (it has {sorted(token.scopes)})",
+                hint=f"use a token whose `scopes` in the tokens file include {scope!r}",
             )
         return token
 
@@ -151,7 +153,7 @@ class Auth:
                 for secret in self._secrets()
             )
         ):
-            raise Unauthorized("only the region's other shards send this, and to this one")
+            raise Unauthorized("missing or invalid credentials for a request between shards")
 
     def by_url(self, request: web.BaseRequest, query: str) -> bool:
         """Whether a request has a token in its URL, and none in the header."""
@@ -163,14 +165,14 @@ class Auth:
         """Refuse (Unauthorized) a token that was changed or withdrawn."""
         if self._path is not None and token not in self.tokens():
             raise Unauthorized(
-                f"token {token.name!r} was changed or withdrawn",
-                hint="connect again with a token that is in force",
+                f"token {token.name!r} was changed or revoked",
+                hint="reconnect with a valid token",
             )
 
     def _token(self, header: str) -> Token:
-        hint = "send 'Authorization: Bearer TOKEN'; with tallyring, --token or TALLYRING_TOKEN"
+        hint = "send 'Authorization: Bearer TOKEN'; in the CLI, use --token or TALLYRING_TOKEN"
         if header[: len(_BEARER)].lower() != _BEARER:
-            raise Unauthorized("this route needs a token", hint=hint)
+            raise Unauthorized("a bearer token is required", hint=hint)
         text = header[len(_BEARER) :].strip()
         digest = hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()
         known = None
@@ -179,7 +181,7 @@ class Auth:
             if hmac.compare_digest(token.sha256, digest):
                 known = token
         if known is None:
-            raise Unauthorized("this token is not known", hint=hint)
+            raise Unauthorized("invalid or revoked token", hint=hint)
         return known
 
     def tokens(self) -> tuple[Token, ...]:
@@ -208,12 +210,12 @@ class Auth:
 def _refusal(remote: str, host: str, origin: str | None) -> str | None:
     """Why a caller without a token is refused; None if it may call."""
     if not _is_loopback(remote):
-        return "without auth.tokens_file only this machine may call"
+        return "only loopback clients are allowed when auth.tokens_file is not set"
     if not _is_address(host):
         # A name that a foreign page made point to this machine (DNS rebinding).
-        return f"Host: {host[:80]!r} is not an address of this machine"
+        return f"Host: {host[:80]!r} is not localhost or an IP address"
     if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
-        return f"Origin: a page of {origin[:80]!r} may not call this agent"
+        return f"Origin: cross-origin requests from {origin[:80]!r} are not allowed"
     return None
 
 

@@ -86,7 +86,7 @@ def refuse(error: Exception, body: Any) -> NoReturn:
     at = _IN_BATCH.match(path)
     errors = (EntryError(int(at[1]), "malformed", detail[:300]),) if at else ()
     known = _known_at(body, path) if what.startswith(_NAMES_NOTHING_KNOWN) else ()
-    hint = f"known here: {', '.join(known)}" if known else ""
+    hint = f"expected one of: {', '.join(known)}" if known else ""
     raise Malformed(detail, hint=hint, errors=errors) from None
 
 
@@ -134,8 +134,8 @@ def media_of(request: web.BaseRequest) -> str:
     headers = request.headers
     if "Content-Encoding" in headers and headers["Content-Encoding"].lower() not in _ENCODINGS:
         raise UnsupportedMedia(
-            f"Content-Encoding: {headers['Content-Encoding'][:40]!r} is not known",
-            hint="send the body as it is, or with gzip or deflate",
+            f"Content-Encoding: {headers['Content-Encoding'][:40]!r} is not supported",
+            hint="send the body uncompressed, or use gzip or deflate",
         )
     given = headers.get("Content-Type", "")
     if given == JSON:
@@ -144,12 +144,12 @@ def media_of(request: web.BaseRequest) -> str:
     media = _MEDIA.get(name.strip().lower())
     if media is None:
         raise UnsupportedMedia(
-            f"Content-Type: {given[:80]!r} where {JSON} or {MSGPACK} is needed",
+            f"Content-Type: expected {JSON} or {MSGPACK}, got {given[:80]!r}",
             hint=f"send the header 'Content-Type: {JSON}'",
         )
     key, _, charset = parameters.partition("=")
     if key.strip().lower() == "charset" and charset.strip(' "').lower() not in _CHARSETS:
-        raise UnsupportedMedia(f"Content-Type: charset {charset[:40]!r}; JSON is UTF-8")
+        raise UnsupportedMedia(f"Content-Type: unsupported charset {charset[:40]!r}; use UTF-8")
     return media
 
 
@@ -165,7 +165,7 @@ async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) 
         Unavailable: (`busy`) all bodies together hold too much.
     """
     if (request.content_length or 0) > bytes_max:
-        raise TooLarge(f"body: {request.content_length} bytes, at most {bytes_max}")
+        raise TooLarge(f"body: {request.content_length} bytes exceed the limit of {bytes_max}")
     content = request.content
     try:
         if content.is_eof():  # all of it is here, as nearly always
@@ -174,9 +174,9 @@ async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) 
             async with asyncio.timeout(BODY_TIME_S):
                 data = await _received(content, bytes_max, holding)
     except TimeoutError:
-        raise Malformed(f"body: it did not arrive within {BODY_TIME_S:g} s") from None
+        raise Malformed(f"body: not received within {BODY_TIME_S:g} s") from None
     except (ClientPayloadError, web.RequestPayloadError, HttpProcessingError, OSError) as error:
-        raise Malformed(f"body: it ended early or is broken: {error}") from error
+        raise Malformed(f"body: truncated or corrupt: {error}") from error
     if "Content-Encoding" in request.headers:
         data = _unpacked(data, request.headers["Content-Encoding"].lower(), bytes_max)
         holding.grow(len(data) - BODY_FREE_BYTES)
@@ -207,15 +207,15 @@ def _unpacked(data: bytes, encoding: str, bytes_max: int) -> bytes:
         try:
             parts.append(unpacker.decompress(data, left + 1))
         except zlib.error as error:
-            raise Malformed(f"body: it is not {encoding}: {error}") from None
+            raise Malformed(f"body: invalid {encoding} data: {error}") from None
         left -= len(parts[-1])
         if left < 0:
-            raise TooLarge(f"body: over {bytes_max} bytes (after decompression)")
+            raise TooLarge(f"body: exceeds the limit of {bytes_max} bytes after decompression")
         if not unpacker.eof:
-            raise Malformed(f"body: it ended early: its {encoding} has no end")
+            raise Malformed(f"body: truncated {encoding} stream")
         data = unpacker.unused_data
         if data and (encoding == "deflate" or len(parts) == GZIP_MEMBERS_MAX):
-            raise Malformed(f"body: there is data after the end of its {encoding}")
+            raise Malformed(f"body: unexpected data after the end of the {encoding} stream")
     return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
@@ -226,7 +226,7 @@ async def _received(content: StreamReader, bytes_max: int, holding: Holding) -> 
         chunk = await content.readany()
         size += len(chunk)
         if size > bytes_max:
-            raise TooLarge(f"body: over {bytes_max} bytes")
+            raise TooLarge(f"body: exceeds the limit of {bytes_max} bytes")
         holding.grow(size - BODY_FREE_BYTES)
         chunks.append(chunk)
     return chunks[0] if len(chunks) == 1 else b"".join(chunks)

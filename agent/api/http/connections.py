@@ -189,7 +189,7 @@ class _Connection(web.RequestHandler):
             return super().handle_error(request, status, exc, message)
         what = " ".join((message or "").split())[:200]
         _log.debug("not_http", remote=request.remote, error=type(exc).__name__)  # not what was sent
-        response = problem_response(Malformed(f"this is not valid HTTP: {what}"))
+        response = problem_response(Malformed(f"invalid HTTP request: {what}"))
         response.force_close()
         return response
 

@@ -56,8 +56,8 @@ class Cors:
             return None
         if origin not in self._origins:
             refusal = Forbidden(
-                f"Origin: pages of {origin[:80]!r} may not call this agent",
-                hint="add it to api.origins in the agent's configuration",
+                f"Origin: cross-origin requests from {origin[:80]!r} are not allowed",
+                hint="add the origin to api.origins in the agent's configuration",
             )
             return problem_response(refusal)
         return web.Response(

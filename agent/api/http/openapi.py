@@ -23,15 +23,15 @@ REF = "#/components/schemas/{name}"
 PROBLEM = "application/problem+json"
 _PATH_PART = re.compile(r"\{(\w+)\}")
 _PATH_PARTS = {  # what each is, and its most characters
-    "board": ("the board's name", 64),
-    "member": ("the member, percent-encoded UTF-8 (a slash as %2F)", MEMBER_BYTES_MAX),
-    "actor": ("the actor, percent-encoded UTF-8 (a slash as %2F)", MEMBER_BYTES_MAX),
-    "key": ("the result's key, percent-encoded UTF-8 (a slash as %2F)", KEY_BYTES_MAX),
-    "name": ("the counter's name, percent-encoded UTF-8 (a slash as %2F)", MEMBER_BYTES_MAX),
-    "window": ("the window's id", WINDOW_BYTES_MAX),
-    "agent": ("an agent's name", AGENT_NAME_BYTES_MAX),
-    "call": ("the name of a call between shards", 80),
-    "file": ("a file of the console", 80),
+    "board": ("Board name.", 64),
+    "member": ("Member name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
+    "actor": ("Actor name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
+    "key": ("Result key, as percent-encoded UTF-8 (%2F for a slash).", KEY_BYTES_MAX),
+    "name": ("Counter name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
+    "window": ("Window ID.", WINDOW_BYTES_MAX),
+    "agent": ("Agent name.", AGENT_NAME_BYTES_MAX),
+    "call": ("Name of the internal call.", 80),
+    "file": ("File name of the asset.", 80),
 }
 
 
@@ -65,9 +65,10 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
         "info": {
             "title": "Tallyring",
             "version": "1",
-            "description": "Multi-region counters and leaderboards. Writes are answered when they "
-            "are durable in this region; answers carry `as_of`, by region the time up to which "
-            "they include it.",
+            "description": "Multi-region counters and leaderboards. A write is acknowledged once"
+            " it is durable in the local region and is replicated asynchronously. In responses,"
+            " `as_of` maps each region to the time up to which its writes are included, and"
+            " `max_lag_ms` is the largest lag among them (null if unknown).",
         },
         "paths": paths,
         "components": {
@@ -119,6 +120,8 @@ def _operation(route: Route, schema_of: dict[str, Any]) -> dict[str, Any]:
         "responses": _problems(route)
         | {str(status): _answer(route, status, schema_of) for status in route.statuses},
     }
+    if route.description:
+        operation["description"] = route.description
     if route.scope is not None:
         operation["security"] = [{}, {"token": []}]
         operation["x-scope"] = route.scope
@@ -155,15 +158,16 @@ def _query(query: Query) -> dict[str, Any]:
 
 
 def _answer(route: Route, status: int, schema_of: dict[str, Any]) -> dict[str, Any]:
+    phrase = HTTPStatus(status).phrase
     if status == HTTPStatus.NOT_MODIFIED:
-        return {"description": HTTPStatus.NOT_MODIFIED.phrase}
+        return {"description": phrase}
     if route.answer is None:
-        return {"description": route.summary, "content": {route.media: {}}}
+        return {"description": phrase, "content": {route.media: {}}}
     schema = {"schema": schema_of[repr(route.answer)]}
     content: dict[str, Any] = {JSON: schema, MSGPACK: schema}
     if route.streamed:
         content[route.streamed] = {}
-    return {"description": route.summary, "content": content}
+    return {"description": phrase, "content": content}
 
 
 def _problems(route: Route) -> dict[str, Any]:

@@ -50,11 +50,11 @@ _BY_STATUS = {
     504: ("not_replicated",),
 }
 CODES = {code: status for status, codes in _BY_STATUS.items() for code in codes}
-"""Every code of the public routes, and its status. Codes are stable: docs/errors.md."""
+"""Every code of the public routes, and its status. Codes are stable: docs/reference/errors.md."""
 
 
 class EntryProblem(msgspec.Struct, omit_defaults=True):
-    """Why one entry of a batch was refused; `index` counts from 0 in the request's order."""
+    """The error for one entry of a batch. `index` is its 0-based position in the request."""
 
     index: int
     code: str
@@ -63,7 +63,7 @@ class EntryProblem(msgspec.Struct, omit_defaults=True):
 
 
 class PreviousRank(msgspec.Struct):
-    """A member's rank in the window before."""
+    """A member's rank in the previous window."""
 
     window: str
     rank: int
@@ -72,12 +72,13 @@ class PreviousRank(msgspec.Struct):
 
 
 class Problem(msgspec.Struct):
-    """The answer to every failed request, as `application/problem+json`.
+    """An error response (RFC 9457), sent as `application/problem+json`.
 
-    `code` is stable. `definite` is true where nothing was stored, and false where it may have been.
-    `errors` names refused entries of a batch. `total` is the board's size where a member is not on
-    it, and 0 where a window has no final because nothing was counted in it. `previous` is the
-    member's rank in the window before, if that was asked for.
+    `code` is stable; the wording of `title`, `detail` and `hint` may change. `definite` is true if
+    nothing was stored and false if the outcome is unknown. `errors` lists the rejected entries of a
+    batch. `total` is the window's member count for `not_ranked`, and 0 if a window has no final
+    standings because it is empty. `previous` is the member's rank in the previous window, if
+    requested.
     """
 
     type: str
@@ -108,16 +109,19 @@ def problem_of(error: Exception) -> Problem:
                 problem.previous = error.previous
             return problem
         case Indefinite():
-            hint = error.hint or "send it again with the same `key` and `at`: it counts once"
+            hint = (
+                error.hint
+                or "retry with the same `key` and `at`; without a key, a retry may count twice"
+            )
             problem = _problem(error.code, error.title, error.status, error.detail, hint)
             if isinstance(error, NotReplicated) and error.errors:
                 problem.errors = entry_problems(error.errors)
         case StoreError():  # of a read: nothing was to be stored
-            return _problem("busy", "Not available now", 503, str(error), "")
+            return _problem("busy", "Service unavailable", 503, str(error), "")
         case TallyringError():
             problem = _problem("internal", "Internal error", 500, str(error), "")
         case _:
-            text = "unexpected error; this agent's log has the details"
+            text = "unexpected error; see the agent's log for details"
             problem = _problem("internal", "Internal error", 500, text, "")
     problem.definite = False
     return problem

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from inspect import getdoc
 from typing import Any, Literal, TypeAlias, get_type_hints
 from urllib.parse import parse_qsl
 
@@ -38,7 +39,7 @@ class Query:
             return text
         if self.kind == "boolean":
             if text not in ("true", "false"):
-                raise Malformed(f"{self.name}: {text[:40]!r} is neither true nor false")
+                raise Malformed(f"{self.name}: expected true or false, got {text[:40]!r}")
             return text == "true"
         digits = text.removesuffix(".0")  # JSON's 10.0 is a whole number, here as in bodies
         if not (digits.isascii() and digits.isdigit() and len(digits) <= 16):
@@ -111,6 +112,11 @@ class Route:
         """The first paragraph of the handler's docstring."""
         return " ".join((self.handler.__doc__ or "").partition("\n\n")[0].split())
 
+    @property
+    def description(self) -> str:
+        """The rest of the handler's docstring."""
+        return (getdoc(self.handler) or "").partition("\n\n")[2]
+
     def caller(self, auth: Auth, request: web.BaseRequest, parts: Mapping[str, str]) -> Token:
         """The caller, if its token has the scope and is for the boards of the request."""
         if self.scope is None:
@@ -128,7 +134,7 @@ class Route:
     def check_body(self, request: web.BaseRequest) -> None:
         """Refuse (Malformed) a body on a route that takes none."""
         if not self.bodies and self.method != "POST" and request.can_read_body:
-            raise Malformed(f"body: {self.method} of this path takes none")
+            raise Malformed(f"body: not allowed in a {self.method} request to this path")
 
     def defaults(self) -> dict[str, QueryValue]:
         """The parameters of a request without a query."""
@@ -146,11 +152,15 @@ class Route:
         for name, value in pairs:
             query = known.get(name)
             if query is None:
-                hint = f"known here: {', '.join(known)}" if known else "this route takes none"
+                hint = (
+                    f"supported parameters: {', '.join(known)}"
+                    if known
+                    else "this route has no query parameters"
+                )
                 raise Malformed(f"query: unknown parameter {name[:80]!r}", hint=hint)
             target = query.resolve(value) if query.resolve else name
             if target in seen:
-                raise Malformed(f"query: {target} is given twice")
+                raise Malformed(f"query: duplicate parameter {target!r}")
             seen.add(target)
             values[target] = query.parse(value)
         return values

@@ -63,13 +63,13 @@ class Router(Generic[Target]):
         if node is None or not node.targets:
             raise NotFound(
                 "unknown_route",
-                f"there is no route {raw_path[:200]!r}",
-                hint="GET /openapi.json lists them all",
+                f"unknown route {raw_path[:200]!r}",
+                hint="GET /openapi.json lists all routes",
             )
         target = node.targets.get(method)
         if target is None:
             allow = ", ".join(sorted(node.targets))
-            raise MethodNotAllowed(f"{method[:20]} is no method of this path", allow)
+            raise MethodNotAllowed(f"method {method[:20]} is not allowed for this path", allow)
         return target, values
 
 

@@ -27,11 +27,11 @@ class Shares:
         """Reserve an amount for a caller; `busy`, and nothing reserved, if it is too much."""
         mine = self._of.get(caller, 0) + amount
         if mine > self.most // 2:
-            detail = f"{self.name}: one caller has {self.most // 2} at the most"
-            raise Unavailable("busy", detail, hint="end others first, or try again in a second")
+            detail = f"{self.name}: per-client limit of {self.most // 2} reached"
+            raise Unavailable("busy", detail, hint="reduce concurrent requests, or retry shortly")
         if self.held + amount > self.most:
-            detail = f"{self.name}: all callers together have {self.most} at the most"
-            raise Unavailable("busy", detail, hint="try again in a second")
+            detail = f"{self.name}: agent-wide limit of {self.most} reached"
+            raise Unavailable("busy", detail, hint="retry shortly")
         self.held += amount
         self._of[caller] = mine
 
