@@ -174,7 +174,7 @@ class Auditor:
             Unavailable: one is running.
         """
         if self.report.state == AuditState.RUNNING:
-            raise Unavailable("busy", "an audit is running", hint="GET /v1/audit shows how far")
+            raise Unavailable("busy", "an audit is running", hint="GET /v1/audit shows progress")
         self.report = Report(AuditState.RUNNING, options, self._now_ms())
         self._started.set()
         return self.report
@@ -331,7 +331,7 @@ class Auditor:
                 await self._board(board, part)
             except (RedisError, OSError) as error:
                 part.reason = Reason.UNREACHABLE
-                part.skipped = f"Redis does not answer: {words_of(error)}"
+                part.skipped = f"Redis is unreachable: {words_of(error)}"
 
     async def _board(self, board: Board, part: AuditPart) -> None:
         """Compare all windows of a board; a repair refills all of them."""
@@ -348,7 +348,7 @@ class Auditor:
         elif unsettled:
             behind = any(result.behind for result in results)
             part.reason = Reason.BEHIND if behind else Reason.CHANGING
-            how = "did not reach Redis in time" if behind else "changed at every look"
+            how = "did not reach Redis in time" if behind else "kept changing"
             part.skipped = f"members whose scores {how}: {unsettled}"
         repaired = (
             self.report.options.repair

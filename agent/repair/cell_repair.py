@@ -179,8 +179,8 @@ class CellRepair:
             logger.error("damaged_cell_lost", **fields, reason=verdict.why)
             peers.incidents.note(
                 "tail_lost",
-                f"the last values of {self.counts.lost} damaged cells had reached no other"
-                f" agent and are lost, the newest of {fields['board']}/{fields['member']}:"
+                f"the last values of {self.counts.lost} corrupt cells had reached no other"
+                f" agent and are lost, most recently {fields['board']}/{fields['member']}:"
                 " check the disk",
             )
 
@@ -191,9 +191,9 @@ class CellRepair:
             return
         (board, member, _), why = cell_name(next(iter(damaged))), next(iter(damaged.values()))
         self._peers.alarms["damaged"] = (
-            f"{len(damaged)} cells are damaged, the first {board}/{member}:"
+            f"{len(damaged)} cells are corrupt, including {board}/{member}:"
             f" {why or 'not examined yet'};"
-            " 'tallyring audit --repair' decides with the agents that answer"
+            " 'tallyring audit --repair' repairs them from the reachable agents"
         )
 
 

@@ -95,10 +95,10 @@ class Ranges:
                 )
             )
         if len(cells) != len(damaged_cells):
-            refuse("malformed", f"cells: {len(cells)}, asked for {len(damaged_cells)}")
+            refuse("malformed", f"cells: {len(cells)}, expected {len(damaged_cells)}")
         for (key, _, _), (_, row) in zip(damaged_cells, cells, strict=True):
             if row is not None and row.key != key:
-                refuse("malformed", "cells: not the one that was asked for")
+                refuse("malformed", "cells: not the requested cell")
         return cells
 
     async def offer(self, link: PeerConnection, rows: Sequence[Row]) -> int:
@@ -128,7 +128,7 @@ class Ranges:
         if what == FETCH:
             return await self._answer_fetch(array(tuple(parts), "fetch", 1)[0])
         if what != OFFER:
-            refuse("malformed", "range: is none of compare, fetch and offer")
+            refuse("malformed", "range: must be compare, fetch or offer")
         return await self._answer_offer(call, *array(tuple(parts), "offer", 3))
 
     async def _answer_compare(self, call: Call, fields: tuple[Any, ...]) -> bytes:

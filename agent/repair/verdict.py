@@ -94,7 +94,7 @@ def judge(
         return Verdict(own, "restored by its fingerprint")
     if best is None and any(cell_there.covered for cell_there in answers.values()):
         # Its name has decayed, or it was deleted there with right.
-        return Verdict(None, "deleted: it is no cell of any agent", dropped=True)
+        return Verdict(None, "deleted: no agent has a cell with this key", dropped=True)
     if silent and not decide:
         return Verdict(None, f"waiting for {', '.join(silent)}, which may have it")
     if best is not None:

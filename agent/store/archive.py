@@ -21,6 +21,7 @@ import msgspec
 import zstandard
 
 from agent.errors import StoreError
+from agent.store.lock import sync_file
 
 MAGIC = b"TALLYBAK"
 SQLITE_MAGIC = b"SQLite format 3\0"
@@ -83,8 +84,8 @@ def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
         if not preamble.startswith(MAGIC):
             if preamble.startswith(SQLITE_MAGIC):
                 raise StoreError(
-                    f"{path}: is not a backup, but a database; 'tallyring backup' makes one of it,"
-                    " 'tallyring import --quarantine' takes over what it has"
+                    f"{path}: is not a backup, but a database; 'tallyring backup' creates a backup,"
+                    " 'tallyring import --quarantine' imports its data"
                 )
             raise StoreError(f"{path}: is neither a backup nor a tallyring.db")
         if len(preamble) < _PREAMBLE.size:
@@ -97,7 +98,7 @@ def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
             )
         if version != VERSION or _digest_of(file, path, progress) != digest:
             raise StoreError(
-                f"{path}: is truncated or damaged: it does not fit its checksum; use another backup"
+                f"{path}: is truncated or corrupt (checksum mismatch); use another backup"
             )
         file.seek(_PREAMBLE.size)
         return _read_header(file, path), digest
@@ -129,7 +130,7 @@ def pack(backup: Backup, copy: Path, batch: Path, progress: Progress) -> None:
         file.seek(0)
         file.write(_PREAMBLE.pack(MAGIC, VERSION, digest.digest()))
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
 
 
 def unpack(path: Path, backup: Backup, database: Path, progress: Progress) -> None:
@@ -145,9 +146,9 @@ def unpack(path: Path, backup: Backup, database: Path, progress: Progress) -> No
                 done += len(block)
                 progress("unpack", done, backup.database_bytes)
         except zstandard.ZstdError as error:
-            raise StoreError(f"{path}: can't be decompressed: {error}") from error
+            raise StoreError(f"{path}: cannot be decompressed: {error}") from error
     if done != backup.database_bytes:
-        raise StoreError(f"{path}: holds {done} bytes of {backup.database_bytes}")
+        raise StoreError(f"{path}: contains {done} bytes, expected {backup.database_bytes}")
 
 
 def _digest_of(file: IO[bytes], path: Path, progress: Progress) -> bytes:
@@ -165,7 +166,7 @@ def _read_header(file: IO[bytes], path: Path) -> Backup:
     try:
         return msgspec.json.decode(file.read(min(length, HEADER_BYTES_MAX)), type=Backup)
     except ValueError as error:
-        raise StoreError(f"{path}: its header can't be read: {error}") from error
+        raise StoreError(f"{path}: its header cannot be read: {error}") from error
 
 
 @contextmanager
@@ -174,4 +175,4 @@ def _opened(path: Path) -> Iterator[IO[bytes]]:
         with path.open("rb") as file:
             yield file
     except OSError as error:
-        raise StoreError(f"{path}: can't be read: {error.strerror or error}") from error
+        raise StoreError(f"{path}: cannot be read: {error.strerror or error}") from error

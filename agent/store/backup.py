@@ -37,11 +37,11 @@ from agent.store.archive import (
 from agent.store.flush import end_journal, recover, replay
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
-from agent.store.lock import give, sync_folder
+from agent.store.lock import give, sync_file, sync_folder
 from agent.store.schema import APPLICATION_ID, ELSEWHERE, damage, open_reader, open_writer
 from agent.store.tables import Tables
 
-UNREADABLE = "nothing can be taken over from it"
+UNREADABLE = "its data cannot be imported"
 COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can be cancelled
 
 
@@ -70,7 +70,7 @@ def write_backup(
             There is no new file then.
     """
     if target.exists() and not overwrite:
-        raise StoreError(f"{target}: exists already; name another file, or use --force")
+        raise StoreError(f"{target}: already exists; choose another file or use --force")
     copy, batch = _beside(target, ".copy"), _beside(target, ".part")
     try:
         with _copied(database, copy, progress) as journal:
@@ -79,9 +79,9 @@ def write_backup(
         batch.replace(target)
         sync_folder(target.parent)
     except sqlite3.Error as error:  # the disk filled up beside the copy
-        raise StoreError(f"{target}: can't be written: {damage(error)}") from error
+        raise StoreError(f"{target}: cannot be written: {damage(error)}") from error
     except OSError as error:
-        raise StoreError(f"{target}: can't be written: {error.strerror or error}") from error
+        raise StoreError(f"{target}: cannot be written: {error.strerror or error}") from error
     finally:
         _remove(copy)
         _remove(batch)
@@ -118,15 +118,15 @@ def adopt(
         with closing(open_writer(fresh)) as connection:
             identity = _take_over(connection, path, backup, identity_above, former_ring)
         with fresh.open("rb+") as file:
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         give(fresh, database if database.exists() else database.parent)
         moved_to = _move_aside(database)
         fresh.replace(database)
         sync_folder(database.parent)
     except sqlite3.Error as error:
-        raise StoreError(f"{database}: can't be written: {damage(error)}") from error
+        raise StoreError(f"{database}: cannot be written: {damage(error)}") from error
     except OSError as error:
-        raise StoreError(f"{database}: can't be written: {error.strerror or error}") from error
+        raise StoreError(f"{database}: cannot be written: {error.strerror or error}") from error
     finally:
         _remove(fresh)
     return Adopted(backup, identity, moved_to)
@@ -176,7 +176,7 @@ def _copied(
         remedy: what to do where it is damaged.
     """
     if not database.is_file():
-        raise StoreError(f"{database}: there is no such file")
+        raise StoreError(f"{database}: no such file")
     _remove(copy)
     journal = segments(database)  # first: what is flushed from now on is in the tables
     try:
@@ -199,7 +199,7 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
             tables = source.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
             owner = source.execute("PRAGMA application_id").fetchone()[0]
             if tables and owner != APPLICATION_ID:
-                raise StoreError(f"{database}: is a SQLite file, but not Tallyring's")
+                raise StoreError(f"{database}: is a SQLite file, but not a Tallyring database")
             target.execute("PRAGMA synchronous = OFF")  # the final file is synced later
             source.backup(target, pages=COPY_PAGES, progress=report, sleep=0)
             whole = target.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok"
@@ -207,7 +207,7 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
         raise StoreError(f"{database}: {damage(error, remedy)}") from error
     if not whole:
         # What the check says is several lines about pages, of no use to an operator.
-        raise StoreError(f"{database}: is damaged (its pages do not fit together): {remedy}")
+        raise StoreError(f"{database}: is corrupt (integrity check failed): {remedy}")
 
 
 def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
@@ -242,7 +242,7 @@ def _describe(connection: sqlite3.Connection, path: Path, taken_ms: int) -> Back
         "SELECT ring, agent, region, inc, seq, log, lsn, cells FROM state"
     ).fetchone()
     if row is None:
-        raise StoreError(f"{path}: holds nothing yet")
+        raise StoreError(f"{path}: contains no data")
     return Backup(*row, taken_ms, path.stat().st_size)  # type: ignore[call-arg]  # 8 of 10 are its
 
 
@@ -263,7 +263,7 @@ def _take_over(
         identity = identity_above(newest)
     if backup.ring != (former_ring or identity.ring):
         raise StoreError(
-            f"{path}: is of ring {backup.ring!r}, this agent belongs to {identity.ring!r}"
+            f"{path}: belongs to ring {backup.ring!r}, but this agent is in {identity.ring!r}"
         )
     connection.execute("BEGIN IMMEDIATE")
     connection.execute(

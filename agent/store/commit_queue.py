@@ -236,7 +236,7 @@ class CommitQueue:
         if self._closed:
             return "this agent is stopping"
         lane = lane or self._small
-        return "too many writes are waiting" if lane.cost + cost > LANE_COST_MAX else ""
+        return "the write queue is full" if lane.cost + cost > LANE_COST_MAX else ""
 
     @property
     def waiting_cost(self) -> int:

@@ -150,7 +150,7 @@ class Committer:
         match operations[0]:
             case Mend() as mend:
                 if self.state.inc in mend.lost:  # first: a mended cell gives no reason for it
-                    detail = "a damaged cell of it was lost"
+                    detail = "one of its cells was lost to corruption"
                     retirement = RetireIncarnation(self.state.inc, Cause.BEHIND, detail)
                     self._run_transaction(commit, [retirement], now_ms)
                 return [self._mend(commit, mend)]
@@ -240,8 +240,8 @@ class Committer:
         commit.failures.append(f"{type(error).__name__}: {error}")
         if isinstance(error, DamagedCell):
             commit.damaged.append(error.key)
-        hint = "see the agent's log; reads go on"
-        return Unavailable("busy", f"the store refused the write: {error}", hint=hint)
+        hint = "see the agent's log; reads are still served"
+        return Unavailable("busy", f"the store rejected the write: {error}", hint=hint)
 
 
 class _RetiredMeanwhile(Exception):

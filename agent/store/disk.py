@@ -16,8 +16,8 @@ from agent.store.lock import device_and_inode, sync_folder
 
 TEMPORARY_SUFFIX = ".written-back"
 END_IT = (
-    "stop this agent with SIGTERM, never kill -9: it writes its database back as it ends, and logs"
-    " where; then start it again. What was only moved can be moved back instead"
+    "move the files back, or stop this agent with SIGTERM (never kill -9) and restart it: on"
+    " shutdown it saves its open database and logs the path"
 )
 
 
@@ -48,9 +48,9 @@ class Disk:
         try:
             disk = os.statvfs(folder)
         except OSError as error:
-            return Fault(f"{folder} can't be looked at: {error.strerror}", END_IT)
+            return Fault(f"{folder} is not accessible: {error.strerror}", END_IT)
         if disk.f_flag & os.ST_RDONLY:
-            return Fault(f"the disk of {folder} is read-only", "look at its log; mount it writable")
+            return Fault(f"the disk of {folder} is read-only", "remount the file system read-write")
         free = disk.f_bavail * disk.f_frsize
         if free < self._free_min_bytes:
             detail = f"{free} bytes are free on the disk of {folder}, {self._free_min_bytes} needed"

@@ -99,13 +99,13 @@ def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None 
         db.execute("BEGIN IMMEDIATE")
         number, *begun = db.execute("SELECT commits, boot, nonce FROM state").fetchone()
         if boot is not None and boot != Boot(*begun):
-            raise StoreError("another process has begun on this database")
+            raise StoreError("another process has opened this database")
         for changes in commits:
             if changes.number <= number:
                 continue
             number += 1
             if changes.number > number:
-                missing = f"commit {number} is missing: the journal goes on with {changes.number}"
+                missing = f"commit {number} is missing: the journal continues at {changes.number}"
                 break
             merged.add(changes)
         if merged.numbers is not None:
@@ -242,7 +242,7 @@ def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
     if not mine and not clean and boot and commits:
         troubles.append("the journal of the last process is missing")
     troubles += [
-        f"{segment.path}: its header is damaged"
+        f"{segment.path}: its header is corrupt"
         for segment in found
         if segment.boot == NO_BOOT and not segment.is_empty
     ]

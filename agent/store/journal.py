@@ -25,7 +25,7 @@ import msgspec
 from agent.crdt.cell import Key, RowParts
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
-from agent.store.lock import sync_folder
+from agent.store.lock import sync_file, sync_folder
 
 MAGIC = b"TALLYJNL"
 VERSION = 1
@@ -114,14 +114,14 @@ class Segment:
             length, of_length, checksum = _RECORD.unpack(os.pread(self.file, _RECORD.size, at))
             if of_length != _of_length(length):
                 if any(os.pread(self.file, size - at, at)):
-                    raise StoreError(f"{self.path}: the record at byte {at} is damaged")
+                    raise StoreError(f"{self.path}: the record at byte {at} is corrupt")
                 return  # a machine that stopped may leave zeros where it was to write
             at += _RECORD.size
             data = os.pread(self.file, length, at)
             at += length
             if len(data) < length or crc32(data) != checksum:
                 if at < size:  # what is behind it was written after it was durable
-                    raise StoreError(f"{self.path}: the record before byte {at} is damaged")
+                    raise StoreError(f"{self.path}: the record before byte {at} is corrupt")
                 return  # cut off by a crash: nobody has an answer to it
             yield decode(data)
 
@@ -156,7 +156,7 @@ class Journal:
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             os.write(file, _HEADER.pack(MAGIC, VERSION, *self.boot, number))
-            os.fsync(file)
+            sync_file(file)
             sync_folder(path.parent)
         except OSError:
             os.close(file)
@@ -178,21 +178,17 @@ class Journal:
             written = 0
             while written < len(record):
                 written += os.pwrite(segment.file, record[written:], segment.size + written)
-            _sync(segment.file)
+            sync_file(segment.file, data_only=True)
         except OSError as error:
             try:
                 os.ftruncate(segment.file, segment.size)
-                _sync(segment.file)
+                sync_file(segment.file, data_only=True)
             except OSError:
                 self.is_uncertain = True
-                reason = f"{segment.path}: {error.strerror}: does the disk fail?"
+                reason = f"{segment.path}: {error.strerror}: check the disk for faults"
                 raise StoreError(reason) from error
             raise
         segment.size += len(record)
-
-
-def _sync(file: int) -> None:
-    getattr(os, "fdatasync", os.fsync)(file)  # macOS has no fdatasync
 
 
 def _of_length(length: int) -> int:
@@ -236,7 +232,7 @@ def opened(path: Path) -> Segment:
     except FileNotFoundError:
         raise
     except OSError as error:
-        raise StoreError(f"{path}: can't be read: {error.strerror}") from error
+        raise StoreError(f"{path}: cannot be read: {error.strerror}") from error
     try:
         header = os.pread(file, _HEADER.size, 0)
     except OSError:  # treated as a damaged header: it names no process

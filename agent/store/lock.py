@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 from collections.abc import Iterator
@@ -34,7 +35,7 @@ def locked(folder: Path, held: str = "another agent is running on it") -> Iterat
         if is_new:
             give(lock, folder)
     except OSError as error:
-        raise StoreError(f"{folder}: can't be used: {error.strerror}") from error
+        raise StoreError(f"{folder}: cannot be used: {error.strerror}") from error
     try:
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -64,6 +65,22 @@ def make_folder(folder: Path) -> None:
         give(folder, folder.parent)
 
 
+def sync_file(handle: int, *, data_only: bool = False) -> None:
+    """Make a file durable. On macOS, fsync alone leaves the data in the drive's cache.
+
+    Raises:
+        OSError: the file may not be durable.
+    """
+    if full_sync := getattr(fcntl, "F_FULLFSYNC", None):
+        try:
+            fcntl.fcntl(handle, full_sync)
+            return
+        except OSError as error:  # some network file systems do not support it
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+    getattr(os, "fdatasync" if data_only else "fsync", os.fsync)(handle)
+
+
 def sync_folder(folder: Path) -> None:
     """Make the names in a folder durable.
 
@@ -72,7 +89,7 @@ def sync_folder(folder: Path) -> None:
     """
     handle = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)
 

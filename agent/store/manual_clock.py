@@ -56,12 +56,12 @@ class ManualClock:
         if ms > CLOCK_MS_MAX:
             raise OutOfRange(
                 "out_of_range",
-                f"now: agents run until {rfc3339(CLOCK_MS_MAX)}, not until {rfc3339(ms)}",
+                f"now: {rfc3339(ms)} is after the maximum, {rfc3339(CLOCK_MS_MAX)}",
             )
         if ms < self._ms:
             raise OutOfRange(
                 "out_of_range",
-                f"now: {rfc3339(ms)} is before {rfc3339(self._ms)}, and a clock never goes back",
+                f"now: {rfc3339(ms)} is before {rfc3339(self._ms)}; the clock cannot go back",
             )
         self._ms = ms
 

@@ -23,7 +23,7 @@ tallyring.db cells` inspect a file that is in use.
 from __future__ import annotations
 
 import sqlite3
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -39,8 +39,9 @@ PAGE_BYTES = 4096  # measured against 1024: see docs/adr/0005-sqlite-settings.md
 CACHE_KIB = 16 * 1024  # of each connection: the writer, and one for each reader
 WAL_PAGES = 4000  # checkpoint when the WAL holds this many pages: 16 MiB
 BUSY_MS = 60_000
+SQLITE_MIN = (3, 34)
 
-# By name, what each migration executes. A released one never changes.
+# By name, what each migration executes. The result of a released one never changes.
 VERSIONS = {
     "cells_log_totals": """
 CREATE TABLE state (
@@ -104,11 +105,24 @@ CREATE TABLE final_chunks (
 )
 """,
     # The log becomes an index of the cells; `commits` counts those of the journal.
+    # `state` is rebuilt because DROP COLUMN requires SQLite 3.35.
     "journal": """
 DROP TABLE log;
 CREATE INDEX log ON cells (lsn);
-ALTER TABLE state DROP COLUMN log_entries;
-ALTER TABLE state ADD COLUMN commits INTEGER NOT NULL DEFAULT 0
+ALTER TABLE state RENAME TO old_state;
+CREATE TABLE state (
+    id INTEGER PRIMARY KEY CHECK (id = 1),
+    ring TEXT NOT NULL, agent TEXT NOT NULL, region TEXT NOT NULL,
+    inc INTEGER NOT NULL, log INTEGER NOT NULL, boot INTEGER NOT NULL,
+    seq INTEGER NOT NULL, lsn INTEGER NOT NULL, hlc INTEGER NOT NULL, cells INTEGER NOT NULL,
+    nonce INTEGER NOT NULL DEFAULT 0, clean INTEGER NOT NULL DEFAULT 0,
+    burnt TEXT NOT NULL DEFAULT '', root INTEGER NOT NULL DEFAULT 0,
+    complete INTEGER NOT NULL DEFAULT 1, facts INTEGER NOT NULL DEFAULT 0,
+    commits INTEGER NOT NULL DEFAULT 0
+);
+INSERT INTO state SELECT id, ring, agent, region, inc, log, boot, seq, lsn, hlc, cells,
+    nonce, clean, burnt, root, complete, facts, 0 FROM old_state;
+DROP TABLE old_state
 """,
 }
 
@@ -160,6 +174,7 @@ def open_writer(path: Path) -> sqlite3.Connection:
     Raises:
         StoreError: the file is not Tallyring's, is newer than this version, or can't be opened.
     """
+    _check_library()
     try:
         with ExitStack() as on_failure:
             connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
@@ -173,13 +188,24 @@ def open_writer(path: Path) -> sqlite3.Connection:
             if len(versions) < len(VERSIONS):
                 _migrate(connection)
             if what := _misread(connection):
-                raise StoreError(f"{path}: is damaged ({what}): {ELSEWHERE}")
+                raise StoreError(f"{path}: is corrupt ({what}): {ELSEWHERE}")
             on_failure.pop_all()
             return connection
     except sqlite3.Error as error:
         raise StoreError(
-            f"{path}: can't be opened as a Tallyring store: {damage(error)}"
+            f"{path}: cannot be opened as a Tallyring store: {damage(error)}"
         ) from error
+
+
+def _check_library() -> None:
+    with suppress(sqlite3.OperationalError), closing(sqlite3.connect(":memory:")) as probe:
+        probe.execute("SELECT json_array()")  # optional before SQLite 3.38
+        if sqlite3.sqlite_version_info >= SQLITE_MIN:
+            return
+    raise StoreError(
+        f"SQLite {SQLITE_MIN[0]}.{SQLITE_MIN[1]} or later with the JSON1 extension is required;"
+        f" this Python uses SQLite {sqlite3.sqlite_version}"
+    )
 
 
 def open_flusher(path: Path) -> sqlite3.Connection:
@@ -194,6 +220,7 @@ def open_flusher(path: Path) -> sqlite3.Connection:
 
 def _set_up(connection: sqlite3.Connection) -> None:
     connection.execute("PRAGMA synchronous = FULL")
+    connection.execute("PRAGMA fullfsync = ON")  # only affects macOS
     connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
     connection.execute(f"PRAGMA journal_size_limit = {4 * WAL_PAGES * PAGE_BYTES}")
     connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
@@ -223,7 +250,7 @@ def _misread(connection: sqlite3.Connection) -> str:
         for table, columns in tables.items():
             wrong = " OR ".join(f"typeof({column}) <> '{kind}'" for column in columns.split())
             if connection.execute(f"SELECT 1 FROM {table} WHERE {wrong} LIMIT 1").fetchone():  # noqa: S608 -- constants
-                return f"a value in the table {table!r} is no {kind}"
+                return f"a value in the table {table!r} is not of type {kind}"
     return ""
 
 
@@ -233,9 +260,9 @@ ELSEWHERE = (
 )
 REMEDIES = {
     sqlite3.SQLITE_FULL: ": free space on the disk",
-    sqlite3.SQLITE_IOERR: ": is the disk full, or does it fail?",
-    sqlite3.SQLITE_READONLY: ": the file or its file system has to be writable",
-    sqlite3.SQLITE_CANTOPEN: ": is the folder there and writable, and the disk not full?",
+    sqlite3.SQLITE_IOERR: ": check whether the disk is full or faulty",
+    sqlite3.SQLITE_READONLY: ": the file and its file system must be writable",
+    sqlite3.SQLITE_CANTOPEN: ": check that the folder exists, is writable and has free space",
 }
 
 
@@ -254,7 +281,7 @@ def damage(error: sqlite3.Error, remedy: str = ELSEWHERE) -> str:
     if not is_damage(error):
         code: int = getattr(error, "sqlite_errorcode", 0)
         return f"{error}{REMEDIES.get(code & 0xFF, '')}"
-    return f"is damaged ({error}): {remedy}"
+    return f"is corrupt ({error}): {remedy}"
 
 
 def open_reader(path: Path) -> sqlite3.Connection:
@@ -280,7 +307,7 @@ def _versions_of(connection: sqlite3.Connection, path: Path) -> set[str]:
     owner = connection.execute("PRAGMA application_id").fetchone()[0]
     tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_master")}
     if tables and owner != APPLICATION_ID:
-        raise StoreError(f"{path}: is a SQLite file, but not Tallyring's")
+        raise StoreError(f"{path}: is a SQLite file, but not a Tallyring database")
     if "_sqlite_migrations" not in tables:
         return set()
     query = "SELECT name FROM _sqlite_migrations WHERE migration_set = ?"

@@ -51,8 +51,8 @@ def check_shards(config: Config) -> None:
                     raise ConfigError(
                         "ring.shards",
                         f"shard {shard} of {now} would lack scores that are in {database}",
-                        hint="run 'tallyring ring split' after `ring.shards` was doubled; it can't"
-                        " be lowered again; move that file away if it is of no use any more",
+                        hint="run 'tallyring ring split' after doubling `ring.shards`; the shard"
+                        " count cannot be reduced; move that file away if it is no longer needed",
                     )
 
 
@@ -101,9 +101,9 @@ def make_shard(
         new.replace(folder)
         sync_folder(folder.parent)
     except sqlite3.Error as error:
-        raise StoreError(f"{new}: can't be written: {damage(error)}") from error
+        raise StoreError(f"{new}: cannot be written: {damage(error)}") from error
     except OSError as error:
-        raise StoreError(f"{new}: can't be written: {error.strerror or error}") from error
+        raise StoreError(f"{new}: cannot be written: {error.strerror or error}") from error
     return cells
 
 

@@ -286,13 +286,13 @@ class SqliteStore:
 
     def _flush_here(self, sealed: Sequence[_Sealed]) -> None:
         """Flush on this thread; from memory, where the journal can't be read."""
-        newest, error = sealed[-1].view, "its last record is damaged"
+        newest, error = sealed[-1].view, "its last record is corrupt"
         try:
             flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
         except (OSError, StoreError) as caught:
             error = str(caught)
         if self._flushed_to() < newest.number:
-            log.error("journal_unreadable", error=error, effect="none: all is in memory, too")
+            log.error("journal_unreadable", error=error, effect="none: flushed from memory")
             with self._db:
                 self._db.execute("BEGIN IMMEDIATE")
                 self._db.execute("UPDATE finals SET late = 1")  # those of lifted bans are not known
@@ -350,7 +350,7 @@ class SqliteStore:
             sqlite3.Error: nothing was changed; also while a vacuum would hold up the writer.
         """
         if self._is_vacuuming:
-            raise sqlite3.OperationalError("a VACUUM is running: the tables are being written anew")
+            raise sqlite3.OperationalError("a VACUUM is in progress")
         if after_flush:
             self.flush()
 
@@ -448,7 +448,7 @@ class SqliteStore:
         if row != expected:
             raise StoreError(
                 f"{self.path}: belongs to ring {row[0]!r}, agent {row[1]!r}, region {row[2]!r},"
-                f" not to {expected}; give each agent a data_dir of its own"
+                f" not to {expected}; give each agent its own data_dir"
             )
 
     @property
@@ -539,6 +539,7 @@ class SqliteStore:
         """
         self.flush()
         with closing(sqlite3.connect(path)) as copy:
+            copy.execute("PRAGMA fullfsync = ON")
             self._db.backup(copy)
 
     def damage(self, error: sqlite3.Error) -> StoreError | None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from agent.store.lock import sync_folder
+from agent.store.lock import sync_file, sync_folder
 
 FILE = "identity.token"
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -69,7 +69,7 @@ def write_token(folder: Path, token: Token) -> None:
     handle = os.open(batch, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         os.write(handle, msgspec.json.encode(token))
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)
     batch.replace(path)

@@ -139,7 +139,7 @@ def test_a_damaged_backup_is_refused_wherever_it_is_damaged(
         else:
             data[at] ^= 0x10
         damaged.write_bytes(data)
-        with pytest.raises(StoreError, match=r"truncated|damaged|newer version|not a backup"):
+        with pytest.raises(StoreError, match=r"truncated|corrupt|newer version|neither a backup"):
             adopt(damaged, target, identity())
         assert list(target.parent.iterdir()) == []
 
@@ -147,7 +147,7 @@ def test_a_damaged_backup_is_refused_wherever_it_is_damaged(
 def test_other_rings_and_other_files_are_refused(bench: Bench, tmp_path: Path) -> None:
     file, target = tmp_path / "a.backup", tmp_path / "new.db"
     write_backup(bench.database, file, 1)
-    with pytest.raises(StoreError, match="is of ring 'demo', this agent belongs to 'other'"):
+    with pytest.raises(StoreError, match=r"demo.*'other'"):
         adopt(file, target, lambda above: Identity("other", "eu-1", "eu", above + 1, 5))
     with pytest.raises(StoreError, match="is not a backup"):
         adopt(bench.database, target, identity())
@@ -156,7 +156,7 @@ def test_other_rings_and_other_files_are_refused(bench: Bench, tmp_path: Path) -
     foreign = tmp_path / "foreign.db"
     with closing(sqlite3.connect(foreign)) as made:
         made.execute("CREATE TABLE t (x)")
-    with pytest.raises(StoreError, match="but not Tallyring's"):
+    with pytest.raises(StoreError, match="but not a Tallyring"):
         write_backup(foreign, tmp_path / "b.backup", 1)
     assert not target.exists()
     left = sorted(path.name for path in tmp_path.iterdir() if "backup" in path.name)
@@ -166,7 +166,7 @@ def test_other_rings_and_other_files_are_refused(bench: Bench, tmp_path: Path) -
 def test_a_file_that_is_there_is_not_overwritten(bench: Bench, tmp_path: Path) -> None:
     file = tmp_path / "a.backup"
     file.write_bytes(b"precious")
-    with pytest.raises(StoreError, match="exists already"):
+    with pytest.raises(StoreError, match="already exists"):
         write_backup(bench.database, file, 1)
     assert file.read_bytes() == b"precious"
     write_backup(bench.database, file, 1, overwrite=True)
@@ -283,7 +283,7 @@ def test_a_damaged_database_is_not_backed_up(bench: Bench, tmp_path: Path) -> No
     data[4096 * 3 : 4096 * 4] = bytes(4096)
     broken = tmp_path / "broken.db"
     broken.write_bytes(data)
-    with pytest.raises(StoreError, match=r"damaged|restore"):
+    with pytest.raises(StoreError, match=r"corrupt|restore"):
         write_backup(broken, tmp_path / "a.backup", 1)
     assert not (tmp_path / "a.backup").exists()
 
@@ -298,7 +298,7 @@ def test_a_database_whose_journal_is_damaged_is_not_backed_up(bench: Bench, tmp_
         file.seek(-1, os.SEEK_CUR)
         file.write(bytes([byte ^ 1]))
     os.close(segment.file)
-    with pytest.raises(StoreError, match="damaged"):
+    with pytest.raises(StoreError, match="corrupt"):
         write_backup(bench.database, tmp_path / "x.backup", 1)
     assert not (tmp_path / "x.backup").exists()
 

@@ -224,7 +224,7 @@ async def test_a_snapshot_that_decayed_falls_back_to_the_pull(
         part.write_bytes(data)
         await ring.start("z")
         (line,) = said(joiner, "snapshot_refused")
-        assert "truncated or damaged" in line["error"]
+        assert "truncated or corrupt" in line["error"]
         await complete(session, ring)
         assert await rows_changed(session, joiner) >= MEMBERS
         assert not part.exists()

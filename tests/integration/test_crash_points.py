@@ -239,7 +239,7 @@ def flip(at: int) -> Callable[[bytearray], None]:
 def test_a_damaged_record_retires_the_incarnation(on_disk: SqliteBench, at: int) -> None:
     score, why = reopened(on_disk, flip(HEADER_BYTES + at))
     assert score == 0
-    assert "is damaged" in why
+    assert "is corrupt" in why
 
 
 @pytest.mark.parametrize("at", [HEADER_BYTES + 9, -1], ids=["first", "last"])
@@ -269,7 +269,7 @@ def test_a_journal_that_decays_while_it_is_written_loses_nothing(
 def test_a_damaged_header_is_noticed(on_disk: SqliteBench) -> None:
     score, why = reopened(on_disk, flip(3))
     assert score == 0
-    assert "its header is damaged" in why
+    assert "its header is corrupt" in why
 
 
 @pytest.mark.parametrize("added", [b"\0" * 4096, b"\0\0\0"], ids=["zeros", "a few"])

@@ -170,9 +170,9 @@ def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.Mo
     """Only commits go on without the tables; what needs them is refused, and tried again later."""
     beside._is_vacuuming = True
     monkeypatch.setattr(beside, "flush", lambda: pytest.fail("this would wait for the vacuum"))
-    with pytest.raises(sqlite3.OperationalError, match="written anew"):
+    with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.mend([])
-    with pytest.raises(sqlite3.OperationalError, match="written anew"):
+    with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.change_final(DeleteFinalChunks(b"s", ()))
     monkeypatch.undo()
     beside._is_vacuuming = False
@@ -230,7 +230,7 @@ async def test_a_full_disk_ends_no_agent_and_a_damaged_table_does(
         with pytest.raises(StoreError):
             await readers.flush()
         assert readers._damaged.is_set() == (error is torn)
-    with pytest.raises(StoreError, match="damaged"):
+    with pytest.raises(StoreError, match="corrupt"):
         await readers.watch()
     monkeypatch.undo()
     readers.close()

@@ -181,7 +181,7 @@ async def test_no_scores_are_hidden_by_another_number_of_shards(
         assert await add(100) == 111
         await ring.stop("eu")
         set_shards(1)
-        assert "can't be lowered" in await refused_start(ring, "eu")
+        assert "cannot be reduced" in await refused_start(ring, "eu")
 
 
 async def test_a_final_stays_what_it_was() -> None:

@@ -130,7 +130,7 @@ def test_where_it_is_unknown_whether_a_write_was_stored_the_agent_ends(
     on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failing_disk(monkeypatch, 2)  # nor can it be taken back
-    with pytest.raises(StoreError, match="does the disk fail"):
+    with pytest.raises(StoreError, match="check the disk"):
         on_disk.add("m", 1)
 
 
@@ -343,7 +343,7 @@ def test_a_number_that_is_none_any_more_is_damage(tmp_path: Path, change: str) -
         SqliteStore(path, IDENTITY).close()
         file.execute(change)
         file.commit()
-    with pytest.raises(StoreError, match=r"is damaged .*tallyring restore"):
+    with pytest.raises(StoreError, match=r"is corrupt .*tallyring restore"):
         SqliteStore(path, IDENTITY)
 
 
@@ -393,7 +393,7 @@ def test_where_it_is_unknown_what_was_stored_the_tables_stay_behind(
     with monkeypatch.context() as disk:
         disk.setattr(os, "fdatasync", failing)
         disk.setattr(os, "ftruncate", failing)
-        with pytest.raises(StoreError, match="does the disk fail"):
+        with pytest.raises(StoreError, match="check the disk"):
             on_disk.add("ann", 1)
     store.flush()
     with closing(sqlite3.connect(on_disk.path)) as db:
