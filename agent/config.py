@@ -259,6 +259,7 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
     def path(_kind: type, text: Any) -> Path:
         if not text or not isinstance(text, str) or "\0" in text:
             raise ValueError("expected a path")
+        os.fsencode(text)  # a ValueError if the locale cannot represent the path
         return folder / Path(text).expanduser()
 
     try:
