@@ -27,6 +27,5 @@ def add(slot_value: Value | None, amount: int, at_ms: int) -> Value:
         return (amount, at_ms, b"")
     if amount == 0:
         return slot_value
-    if slot_value[0] == 0:
-        return (amount, at_ms, b"")
-    return (slot_value[0] + amount, max(slot_value[1], at_ms), b"")
+    held, rose_ms, _ = slot_value
+    return (held + amount, rose_ms if held and rose_ms > at_ms else at_ms, b"")

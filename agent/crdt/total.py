@@ -82,6 +82,13 @@ def combine(one: Total | None, two: Total) -> Total:
 
 def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Total:
     """The total after one cell grew from `old` to `new`, without the others."""
+    if kind == _UP and total is not None and total[2] and new[0] > 0:  # the common case, inlined
+        score, reached_ms, _, slots = total
+        if new[1] > reached_ms:
+            reached_ms = new[1]
+        if old is None:
+            return total_with((score + new[0], reached_ms, True, slots + 1))
+        return total_with((score + new[0] - old[0], reached_ms, True, slots))
     more = contribution(kind, new)
     if old is not None:
         score = more.score - contribution(kind, old).score

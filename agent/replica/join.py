@@ -7,7 +7,8 @@ key that was counted twice, and the windows that a retraction belongs to.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
 
 from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
@@ -27,7 +28,7 @@ from agent.crdt.slot import (
     slot_of_key,
     slot_of_replica,
 )
-from agent.crdt.space import MARKS_SPACE, RING_SPACE, decode_space, is_own
+from agent.crdt.space import BANS_SPACE, MARKS_SPACE, RING_SPACE, SPACES_KEPT, decode_space, is_own
 from agent.crdt.total import Total, grown, more_cells, of_results, with_registers, with_result
 from agent.limits import INT64_MAX
 from agent.replica.exchange import Boot
@@ -35,7 +36,17 @@ from agent.replica.membership import Cause
 from agent.replica.write_batch import WriteBatch
 
 _RESULT, _RETRACTION = bytes([Kind.RESULT]), bytes([Kind.RETRACTION])
+_UP, _DOWN = bytes([Kind.UP]), bytes([Kind.DOWN])
 _RECORD = int(Kind.RECORD)
+_SKETCHES = frozenset({Kind.HLL, Kind.SKETCH})
+
+
+class ImpliedCounters(dict[Row, list[Row]]):
+    """The counter slots that each record implies, decoded once for loading and joining."""
+
+    def __missing__(self, record: Row) -> list[Row]:
+        counters = self[record] = counters_of(record)
+        return counters
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,36 +55,46 @@ class Join:
 
     batch: WriteBatch
     peer: str = ""
+    counters: ImpliedCounters = field(default_factory=ImpliedCounters)
 
     def join(self, row: Row) -> bool:
         """Join a received row, which keeps its stamp. Returns whether it changed the state."""
         batch = self.batch
         state = batch.state
+        space, member, slot, major, minor, body, inc, seq = row
+        kind = slot[0]
         if batch.keeps_out(row):
-            return row.slot[0] == _RECORD and self._count_late(row, self.join)
+            return kind == _RECORD and self._count_late(row, self.join)
         if not is_possible(row):
             return self.set_aside(row)
-        own = row.inc == state.inc and not state.retired_because
-        if own and row.seq > state.seq:
+        own = inc == state.inc and not state.retired_because
+        if own and seq > state.seq:
             batch.alarms.peer_ahead += 1
             batch.retire(Cause.BEHIND, "a peer has a newer write than the local database")
-        current = batch.row(row[:3])
-        if current is not None and row[6:] == current[6:] and row[3:6] != current[3:6]:
-            batch.alarms.forked += 1
-            if own:
-                batch.retire(Cause.COPY, "another process used the same sequence number")
-        if current is not None and row[3:6] <= current[3:6]:
-            return self._ban_again(row, current)
-        if row.seq <= state.vv.get(row.inc, 0):
+        current, value, old = batch.row((space, member, slot)), (major, minor, body), None
+        if current is not None:
+            old = current[3:6]
+            if seq == current[7] and inc == current[6] and value != old:
+                batch.alarms.forked += 1
+                if own:
+                    batch.retire(Cause.COPY, "another process used the same sequence number")
+            if value <= old:
+                return space == BANS_SPACE and self._ban_again(row, current)
+        if seq <= state.vv.get(inc, 0):
             batch.alarms.covered_changed += 1
             if own:
                 batch.retire(Cause.BEHIND, "a peer has a newer value than the local database")
-        if row.slot[0] in COUNTER_KINDS and row.slot[1:9] == state.inc.to_bytes(8):
-            # Whatever its stamp: an imported cell has the importer's.
-            batch.retire(Cause.BEHIND, "a peer has a higher counter than the local database")
         batch.put(row)
+        if kind in COUNTER_KINDS and not is_own(space):
+            if slot[1:9] == state.inc.to_bytes(8):
+                # Whatever its stamp: an imported cell has the importer's.
+                batch.retire(Cause.BEHIND, "a peer has a higher counter than the local database")
+            owner = (space, member)
+            batch.totals[owner] = grown(batch.total(owner), kind, old, value)
+            return True
         self._follow(row, current, self.join)
-        self._ban_again(current, row)
+        if space == BANS_SPACE:
+            self._ban_again(current, row)
         return True
 
     def adopt(self, row: Row) -> bool:
@@ -143,7 +164,7 @@ class Join:
     def _follow(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
         """Write what follows from a row joined over `current`; `take` joins what it implies."""
         kind = row.slot[0]
-        if kind in (Kind.HLL, Kind.SKETCH):
+        if kind in _SKETCHES:
             self._know(int.from_bytes(row.slot[1:9]))
         if is_own(row.space):
             self._follow_own(row)
@@ -174,7 +195,7 @@ class Join:
             kept = batch.row(slot[:3])
             if kept is not None:
                 batch.put(kept)
-        for slot in counters_of(row):
+        for slot in self.counters[row]:
             if take(slot) and is_possible(slot):  # an impossible one was set aside
                 batch.implied.add(slot[:3])
         self._compensate(row)
@@ -225,13 +246,14 @@ class Join:
         Only records of one bucket are duplicates, because a retry repeats its `at`. Pairing
         adjacent buckets would chain separate uses of a key and cancel all but the first.
         """
-        batch, space = self.batch, decode_space(row.space)
-        record = idempotency_record.unpack(row.value)
+        batch, group = self.batch, (row.space, row.member, row.slot[:-8])
+        if batch.loaded.groups.get(group) == () and len(batch.grouped[group]) == 1:
+            return  # the only record of its key
+        space, record = decode_space(row.space), idempotency_record.unpack(row.value)
         if space is None or record is None or not is_of_key(row.slot):
             return
         key, inc = key_in(row.slot)
-        records = batch.records([(row.space, row.member, row.slot[:-8])])
-        others = [other for other in records if other[0] != inc]
+        others = [other for other in batch.records([group]) if other[0] != inc]
         bucket = record.at_ms // RECORD_BUCKET_MS
         for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
             if batch.state.marks.collects(place):
@@ -266,19 +288,22 @@ def is_importable(row: Row) -> bool:
 
 def counters_of(row: Row) -> list[Row]:
     """The counter slots that a record implies, as they were after it, with its stamp."""
-    slots = []
-    for space, effect in _effects_of(row):
-        kind = Kind.DOWN if effect.amount < 0 else Kind.UP
-        slot = bytes([kind]) + row.slot[-8:]
-        value = (effect.after, effect.after_ms, b"")
-        slots.append(row_of((space, row.member, slot, *value, row.inc, row.seq)))
-    return slots
-
-
-def _effects_of(row: Row) -> list[tuple[bytes, Effect]]:
-    """What a record did, by space; nothing for one that this version can't read."""
-    space, record = decode_space(row.space), idempotency_record.unpack(row.value)
-    if space is None or record is None or len(row.slot) < 11:
+    record = idempotency_record.unpack(row[3:6])
+    keys_space, member, slot, _, _, _, inc, seq = row
+    if record is None or len(slot) < 11:
         return []
-    effects = ((space_of(space.board, record.generation, each), each) for each in record.effects)
-    return [(place, effect) for place, effect in effects if place is not None]
+    counters, writer = [], slot[-8:]
+    for shape, window, amount, after, after_ms in record.effects:
+        space = _window_space(keys_space, record.generation, shape, window)
+        if space is not None:
+            counter = (_DOWN if amount < 0 else _UP) + writer
+            counters.append(row_of((space, member, counter, after, after_ms, b"", inc, seq)))
+    return counters
+
+
+@lru_cache(SPACES_KEPT)
+def _window_space(keys_space: bytes, generation: int, shape: bytes, window: str) -> bytes | None:
+    """The space of a window that a record names; None if this version cannot read it."""
+    space = decode_space(keys_space)
+    effect = Effect(shape, window, 0, 0, 0)
+    return None if space is None else space_of(space.board, generation, effect)

@@ -7,22 +7,22 @@ from dataclasses import dataclass, field, replace
 
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import ReadSet
-from agent.boards.windows.record_buckets import record_groups
-from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
+from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.fingerprint import Change
 from agent.crdt.result import retraction_slot
-from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, slot_of_replica
-from agent.crdt.space import BANS_SPACE, decode_space, is_own
+from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, is_of_key, slot_of_replica
+from agent.crdt.space import BANS_SPACE, is_own
 from agent.limits import CLOCK_OFF_MS, COMMITS_MAX
 from agent.replica import exchange
 from agent.replica.exchange import Chunk, Reading, Times, VersionVector
-from agent.replica.join import Join, counters_of
+from agent.replica.join import ImpliedCounters, Join
 from agent.replica.membership import Cause
 from agent.replica.operation import Merged, Operation, StoreOperation
 from agent.replica.state import State, read_further, seen_further
 from agent.replica.write_batch import WriteBatch
 
 TIMES_MAX = 4_096  # agents of which it is known up to when this agent has their commits
+_RECORD = int(Kind.RECORD)
 # Kinds of rows from which own writes may follow: see agent/replica/write_batch.py.
 _CAUSES_WRITES = frozenset({Kind.RECORD, Kind.RETRACTION})
 
@@ -44,6 +44,7 @@ class _FromPeer(_Rows):
 
     __slots__ = ()
     peer: str
+    counters: ImpliedCounters
 
     def writes(self, state: State) -> bool:
         """Whether joining these rows makes this agent write cells of its own."""
@@ -54,7 +55,7 @@ class _FromPeer(_Rows):
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """What joining the rows reads."""
-        return _reads_of(self.received, batch.incs)
+        return _reads_of(self.received, batch.incs, self.counters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,7 @@ class Merge(_FromPeer):
     chunk: Chunk
     vv: VersionVector | None
     now_ms: int = 0
+    counters: ImpliedCounters = field(default_factory=ImpliedCounters, compare=False, repr=False)
 
     @property
     def received(self) -> Sequence[Row]:
@@ -81,7 +83,7 @@ class Merge(_FromPeer):
         read_to = None if reading is None else reading.lsn
         if state.ring.was_removed(self.peer) or not exchange.contiguous(chunk, read_to):
             return Merged(False, 0)
-        join = Join(batch, self.peer).join
+        join = Join(batch, self.peer, self.counters).join
         changed = sum([join(row) for row in chunk.rows])
         if (
             not chunk.head
@@ -131,12 +133,13 @@ class Repair(_FromPeer):
 
     rows: tuple[Row, ...]
     peer: str
+    counters: ImpliedCounters = field(default_factory=ImpliedCounters, compare=False, repr=False)
 
     alone = True
 
     def apply(self, batch: WriteBatch) -> Merged:
         """Join the rows: no cursor moves, and nothing is claimed."""
-        join = Join(batch, self.peer).join
+        join = Join(batch, self.peer, self.counters).join
         before = batch.alarms.covered_changed
         changed = sum([join(row) for row in self.rows])
         batch.alarms.covered_changed = before + changed
@@ -151,7 +154,7 @@ class Import(_Rows):
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """What joining the rows reads. Each record gets a number of its own."""
-        reads = _reads_of(self.rows, batch.incs)
+        reads = _reads_of(self.rows, batch.incs, ImpliedCounters())
         reads.keyed = sum(row.slot[0] == Kind.RECORD for row in self.rows)
         return reads
 
@@ -195,20 +198,21 @@ class Mend(_Rows, StoreOperation):
     lost: frozenset[int] = frozenset()
 
 
-def _reads_of(rows: Iterable[Row], incs: Iterable[int]) -> ReadSet:
+def _reads_of(rows: Iterable[Row], incs: Iterable[int], counters: ImpliedCounters) -> ReadSet:
     """What joining rows reads in most cases."""
     reads = ReadSet()
     cells, totals = reads.cells, reads.totals
     for row in rows:
+        kind, owner = row[2][0], row[:2]
+        if kind == _RECORD and is_of_key(row[2]):
+            reads.groups.add((row[0], row[1], row[2][:-8]))
+            for counter in counters[row]:
+                cells.add(counter[:3])
+                totals.add(counter[:2])
+            continue
         cells.add(row[:3])
-        kind, owner = row.slot[0], row[:2]
         if kind in COUNTER_KINDS:
             totals.add(owner)
-        elif kind == Kind.RECORD:
-            for slot in counters_of(row):
-                cells.add(slot[:3])
-                totals.add(slot[:2])
-            reads.groups |= _groups_of_key(row)
         elif kind in TALLIED_KINDS and not is_own(row.space):
             totals.add(owner)
             if kind == Kind.RESULT:
@@ -217,11 +221,3 @@ def _reads_of(rows: Iterable[Row], incs: Iterable[int]) -> ReadSet:
                 segment = row.slot[9:]
                 cells.update((*owner, slot_of_replica(Kind.HLL, inc, segment)) for inc in incs)
     return reads
-
-
-def _groups_of_key(record: Row) -> set[SlotGroup]:
-    space = decode_space(record.space)
-    if space is None or len(record.slot) < 11:
-        return set()
-    key = record.slot[3:-8]
-    return {*record_groups(space.board, record.member, key, record.minor, space.generation)}

@@ -15,13 +15,14 @@ from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value, row_of
 from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import COUNTER_KINDS, Kind
-from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
+from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, RING_SPACE
 from agent.crdt.total import Total
 from agent.replica.exchange import NO_BOOT, Boot
 from agent.replica.membership import Cause, Retirement
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
 
 _RESULT, _RETRACTION, _RECORD = bytes([Kind.RESULT]), bytes([Kind.RETRACTION]), int(Kind.RECORD)
+_POLICY_SPACES = frozenset({BOARDS_SPACE, RING_SPACE})
 _GROUPED = frozenset({Kind.RECORD, Kind.RESULT, Kind.RETRACTION})
 
 
@@ -65,13 +66,13 @@ class WriteBatch:
     def row(self, key: Key) -> Row | None:
         """The newest row of a cell."""
         row = self.rows.get(key)
-        if row is not None:
+        if row is not None or (self.deleted and key in self.deleted):
             return row
-        if key in self.deleted:
-            return None
         try:
             return self.loaded.cells[key]
         except KeyError:
+            if (key[0], key[1], key[2][:-8]) in self.loaded.groups:
+                return None  # a loaded group lists all of its cells
             return self._load_more(ReadSet({key})).cells[key]
 
     def value(self, key: Key) -> Value | None:
@@ -103,6 +104,8 @@ class WriteBatch:
         """The records in these groups of slots, by incarnation."""
         records = []
         for group in groups:
+            if self.loaded.groups.get(group) == () and group not in self.grouped:
+                continue
             for row in self.rows_of(group):
                 record = idempotency_record.unpack(row.value)
                 if record is not None:
@@ -146,7 +149,8 @@ class WriteBatch:
     def put(self, row: Row) -> None:
         """Change a cell. A change moves its row to the end of the batch (rule B)."""
         key = row[:3]
-        self.deleted.pop(key, None)
+        if self.deleted:
+            self.deleted.pop(key, None)
         self.rows.pop(key, None)
         self.rows[key] = row
         if row[2][0] in COUNTER_KINDS:
@@ -177,10 +181,13 @@ class WriteBatch:
         self.wrote = True
 
     def write_all(self, values: Mapping[Key, Value]) -> None:
-        """As `write`, for several cells."""
-        inc, seq, put = self.state.inc, self.own_seq, self.put
+        """As `write`, for several cells of a board."""
+        stamp, rows = (self.state.inc, self.own_seq), self.rows
         for key, value in values.items():
-            put(row_of((*key, *value, inc, seq)))
+            if key in rows or self.deleted or key[2][0] in _GROUPED:
+                self.put(row_of(key + value + stamp))
+            else:
+                rows[key] = row_of(key + value + stamp)
         self.wrote = self.wrote or bool(values)
 
     def replace(self, key: Key, value: Value) -> None:
@@ -220,8 +227,9 @@ class WriteBatch:
     def keeps_out(self, row: Row) -> bool:
         """Whether a cell may not exist any more: its window is collected, or its name erased."""
         state = self.state
-        passing = row.space == MARKS_SPACE and row.slot[0] in PASSING_KINDS
-        space = row.member if passing else row.space
+        space = row[0]
+        if space == MARKS_SPACE and row.slot[0] in PASSING_KINDS:
+            space = row.member
         return state.marks.collects(space) or state.erased.forbids(row)
 
     def outcome(self) -> Outcome:
@@ -238,12 +246,13 @@ class WriteBatch:
         cells = self.loaded.cells
         deleted = [row for key in self.deleted if (row := cells.get(key)) is not None]
         if rows or deleted:
+            policy = [row for row in rows if row[0] in _POLICY_SPACES]
             state = replace(
                 state,
                 records=state.records + self.more_records,
                 lsn=lsn,
-                catalog=state.catalog.with_rows(rows),
-                ring=state.ring.with_rows(rows),
+                catalog=state.catalog.with_rows(policy),
+                ring=state.ring.with_rows(policy),
             )
-        new_cells = [cells.get(row[:3]) for row in rows].count(None)
+        new_cells = [*map(cells.get, self.rows)].count(None)
         return Outcome(state, rows, self.totals, self.alarms, new_cells, deleted, self.implied)

@@ -22,7 +22,8 @@ from agent.boards.rules.base import (
 )
 from agent.boards.rules.sum import KeptSum, Sum, SumCounting
 from agent.boards.windows.routing import Route
-from agent.crdt.cell import Row, SlotGroup
+from agent.crdt.cell import Row
+from agent.crdt.idempotency_record import Effect
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.entry import Entry
@@ -163,15 +164,9 @@ class MeanCounting(SumCounting):
         amount: int,
         at_ms: int,
         routes: tuple[Route, ...],
-        *,
-        recorded: bool = False,
+        effects: list[Effect] | None = None,
     ) -> dict[str, int]:
         check_entry(amount, self._settings)
         for route in routes:
-            check_room(self._count_of(name, route.space).score)
-        return super()._add(name, packed(amount), at_ms, routes, recorded=recorded)
-
-    def _write_record(
-        self, group: SlotGroup, amount: int, at_ms: int, content: bytes, name: str
-    ) -> None:
-        super()._write_record(group, packed(amount), at_ms, content, name)
+            check_room(self._counter(route.space, self._member(name)).score)
+        return super()._add(name, packed(amount), at_ms, routes, effects)

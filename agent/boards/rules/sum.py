@@ -8,12 +8,13 @@ key is known.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NoReturn
 
 from agent.boards.rules.base import (
+    Cells,
     CountedBoard,
     Counting,
-    Effect,
     Note,
     Part,
     ReadSet,
@@ -28,10 +29,10 @@ from agent.boards.windows.record_buckets import key_and_incarnation, keys_series
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import counter, hybrid_clock, idempotency_record
-from agent.crdt.cell import Row, SlotGroup, Value
-from agent.crdt.idempotency_record import IdempotencyRecord, effect_of, record_of
+from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
+from agent.crdt.idempotency_record import Effect, IdempotencyRecord, effect_of, record_of
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_replica
-from agent.crdt.total import NEVER_MS, Total, grown, saturated
+from agent.crdt.total import Total, grown, saturated
 from agent.entry import (
     Entry,
     given_time,
@@ -44,7 +45,6 @@ from agent.entry import (
 from agent.errors import Conflict, Gone, Malformed, OutOfRange, Refused
 from agent.limits import COUNTER_SLOT_MAX, KEY_BYTES_MAX, SCORE_MAX, TIME_MS_MIN
 
-_NOTHING: Value = (0, 0, b"")
 _UP, _DOWN = int(Kind.UP), int(Kind.DOWN)
 
 
@@ -129,74 +129,37 @@ class Sum(ScoringRule):
         return [Part(word, inc, minor - major, None, key or None)]
 
 
-class _MemberCount:
-    """One member in one window, with what a group has added so far.
+class _Counter:
+    """One member's counter in one window, while a group of entries is added to it.
 
-    total, up_base: its total and its `+` slot before.
-    score: its score now. up, up_ms: the value and the time of its `+` slot now.
-    down_base: its `-` slot before, read when something is taken away; down, down_ms: what is taken.
-    first_ms: the time of an entry that adds 0 to an unknown member.
-    recorded: whether each slot's newest change, of `+` and of `-`, stands in a record.
+    total, stored_up, stored_down: its total and this incarnation's slots before the group. The `-`
+        slot is read on the first subtraction.
+    score, up, down: their current values.
+    up_recorded, down_recorded: whether a record implies the slot's current value.
     """
 
-    recorded = (False, False)
-    down_base: Value | None = None
-    down = 0
-    down_ms = NEVER_MS
-    first_ms: int | None = None
+    __slots__ = (
+        "down",
+        "down_recorded",
+        "key",
+        "owner",
+        "score",
+        "stored_down",
+        "stored_up",
+        "total",
+        "up",
+        "up_recorded",
+    )
 
-    def __init__(self, space: bytes, member: bytes, total: Total | None, up: Value | None) -> None:
-        self.space = space
-        self.member = member
-        self.total = total
+    def __init__(self, owner: MemberKey, key: Key, cells: Cells) -> None:
+        self.owner = owner
+        self.key = key
+        self.total = total = cells.total(owner)
         self.score = 0 if total is None else saturated(total[0])
-        self.up_base = up
-        # The time of a slot that held 0 gives way to that of its first rise.
-        self.up, self.up_ms = (0, NEVER_MS) if up is None or not up[0] else up[:2]
-
-    def take(self, amount: int, at_ms: int, *, recorded: bool) -> None:
-        """Take an amount away, or nothing at all.
-
-        An entry that adds 0 makes an unknown member known; a slot that a record names must exist.
-        """
-        if amount:
-            self.down += amount
-            self.down_ms = max(self.down_ms, at_ms)
-        elif self.up_base is None and not self.up and self.first_ms is None:
-            unknown = self.total is None and not self.down
-            self.first_ms = at_ms if recorded or unknown else None
-
-    def after(self, amount: int) -> tuple[int, int]:
-        """(value, time) of the slot that an amount was counted in, as it is now."""
-        if amount < 0:
-            return counter.add(self.down_base, self.down, self.down_ms)[:2]
-        if self.up:
-            return self.up, self.up_ms
-        if self.up_base is not None:
-            return self.up_base[:2]
-        return 0, NEVER_MS if self.first_ms is None else self.first_ms
-
-    def settle(self, slots: tuple[bytes, bytes], effect: Effect) -> None:
-        """Turn what was counted into new values of the two slots, and a new total."""
-        total, base = self.total, self.up_base
-        value: Value | None = None
-        if self.up != (0 if base is None else base[0]):
-            value = (self.up, self.up_ms, b"")
-        elif self.first_ms is not None:
-            value = (0, self.first_ms, b"")
-        if value is not None:
-            effect.values[self.space, self.member, slots[0]] = value
-            if self.recorded[0]:
-                effect.implied.add((self.space, self.member, slots[0]))
-            total = grown(total, _UP, base, value)
-        if self.down:
-            value = counter.add(self.down_base, self.down, self.down_ms)
-            effect.values[self.space, self.member, slots[1]] = value
-            if self.recorded[1]:
-                effect.implied.add((self.space, self.member, slots[1]))
-            total = grown(total, _DOWN, self.down_base, value)
-        if total is not None and total is not self.total:
-            effect.totals[self.space, self.member] = total
+        self.up = self.stored_up = cells.value(key)
+        self.down: Value | None = None
+        self.stored_down: Value | None = None
+        self.up_recorded = self.down_recorded = False
 
 
 class SumCounting:
@@ -219,10 +182,9 @@ class SumCounting:
         self._up = slot_of_replica(Kind.UP, inc)
         self._down = slot_of_replica(Kind.DOWN, inc)
         self._inc = inc.to_bytes(8)
-        self._counts: dict[bytes, dict[str, _MemberCount]] = {}
+        self._counters: dict[MemberKey, _Counter] = {}
         self._routes: tuple[Route, ...] = ()
-        self._windows: list[str] = []  # of these routes
-        self._current: dict[str, list[_MemberCount]] = {}  # by member, its counts in these routes
+        self._routed: dict[str, list[tuple[Route, _Counter]]] = {}  # by member, in these routes
         self._retention_ms = settings.key_retention_ms
         # What this agent has closed it never takes again, whatever its clock says; nor what was
         # collected before it joined.
@@ -237,9 +199,8 @@ class SumCounting:
         self._keys_from_ms = max(
             self._closed_to_ms, counting.writer.now_ms - self._retention_ms, TIME_MS_MIN
         )
-        self._all_shown = all(counted.shown for counted in self._board.counted)
-        self._names: dict[str, bytes] = {}  # of the members that were checked
-        self._new_records: dict[tuple[bytes, bytes], list[tuple[bytes, IdempotencyRecord]]] = {}
+        self._members: dict[str, bytes] = {}  # the names that passed validation
+        self._new_records: dict[SlotGroup, IdempotencyRecord] = {}
 
     def run(self) -> None:
         """Count all entries."""
@@ -271,9 +232,23 @@ class SumCounting:
                 scores.append(self._add(entry.member, amount, at_ms, routes.open))
             except Refused as error:
                 counting.refuse(place, error)
-        for tables in self._counts.values():
-            for count in tables.values():
-                count.settle((self._up, self._down), effect)
+        self._settle()
+
+    def _settle(self) -> None:
+        """Write the changed slots and totals into the effect."""
+        values, totals, implied = self._effect.values, self._effect.totals, self._effect.implied
+        for owner, count in self._counters.items():
+            total, up, down = count.total, count.up, count.down
+            if up is not count.stored_up and up is not None:
+                values[count.key] = up
+                if count.up_recorded:
+                    implied.add(count.key)
+                totals[owner] = total = grown(total, _UP, count.stored_up, up)
+            if down is not count.stored_down and down is not None:
+                values[*owner, self._down] = down
+                if count.down_recorded:
+                    implied.add((*owner, self._down))
+                totals[owner] = grown(total, _DOWN, count.stored_down, down)
 
     def amount_of(self, entry: Entry) -> int:
         """The `add` of an entry that the quick check in `run` did not pass.
@@ -295,69 +270,68 @@ class SumCounting:
         amount: int,
         at_ms: int,
         routes: tuple[Route, ...],
-        *,
-        recorded: bool = False,
+        effects: list[Effect] | None = None,
     ) -> dict[str, int]:
-        """Count an entry in all of these windows, or in none. `recorded`: it has a key."""
-        if routes is not self._routes:
-            self._routes, self._current = routes, {}
-            self._windows = [route.window for route in routes]
-        counts = self._current.get(name)
-        if counts is None:
-            counts = self._current[name] = [self._count_of(name, route.space) for route in routes]
-        if amount > 0:
-            for count in counts:
-                score = count.score + amount
-                if score > self._greatest:
-                    refuse_range("add", amount, score, self._least, self._greatest)
-                if count.up + amount > COUNTER_SLOT_MAX:
-                    self._slot_is_full()
-            for count in counts:
-                count.up += amount
-                count.recorded = (recorded, count.recorded[1])
-                count.score += amount
-                if at_ms > count.up_ms:
-                    count.up_ms = at_ms
-        else:
-            for count in counts:
-                self._check_down(count, -amount)
-            for count in counts:
-                count.take(-amount, at_ms, recorded=recorded)
-                up, down = count.recorded
-                count.recorded = (up, recorded) if amount else (recorded, down)
-                count.score += amount
-        if self._all_shown:
-            if len(counts) == 1:
-                return {self._windows[0]: counts[0].score}
-            return dict(zip(self._windows, [count.score for count in counts], strict=True))
-        return {s.window: c.score for s, c in zip(routes, counts, strict=True) if s.shown}
+        """Count an entry in all of these windows, or in none; returns the scores by window.
 
-    def _check_down(self, count: _MemberCount, amount: int) -> None:
-        if not amount:
-            return
-        score = count.score - amount
-        # Concurrent regions may have carried the total out of the range: back is allowed.
-        if score < self._least and not self._settings.grow_only:
-            refuse_range("add", -amount, score, self._least, self._greatest)
+        Args:
+            effects: for a keyed entry, receives what its record has to say.
+        """
+        if routes is not self._routes:
+            self._routes, self._routed = routes, {}
+        routed = self._routed.get(name)
+        if routed is None:
+            member = self._member(name)
+            routed = [(route, self._counter(route.space, member)) for route in routes]
+            self._routed[name] = routed
+        for _, count in routed:
+            if amount < 0:
+                self._check_down(count, -amount)
+            elif amount and count.score + amount > self._greatest:
+                refuse_range("add", amount, count.score + amount, self._least, self._greatest)
+            elif count.up is not None and count.up[0] + amount > COUNTER_SLOT_MAX:
+                self._slot_is_full()
+        scores, recorded = {}, effects is not None
+        for (window, _, shape, shown), count in routed:
+            count.score += amount
+            if shown:
+                scores[window] = count.score
+            if amount < 0:
+                value = count.down = counter.add(count.down, -amount, at_ms)
+                count.down_recorded = recorded
+            elif amount or recorded or (count.total is None and count.down is None):
+                # Adding 0 makes an unknown member known, and a slot that a record names must exist.
+                value = count.up = counter.add(count.up, amount, at_ms)
+                count.up_recorded = recorded
+            if effects is not None:
+                effects.append(effect_of((shape, window, amount, value[0], value[1])))
+        return scores
+
+    def _check_down(self, count: _Counter, amount: int) -> None:
         if self._settings.grow_only:
             _only_grows(-amount, self._board.name)
-        if count.down_base is None:
-            count.down_base = self._cells.value((count.space, count.member, self._down))
-        if count.down + amount > COUNTER_SLOT_MAX - (count.down_base or _NOTHING)[0]:
+        # Concurrent regions may have carried the total out of the range: back is allowed.
+        if count.score - amount < self._least:
+            refuse_range("add", -amount, count.score - amount, self._least, self._greatest)
+        if count.down is None:
+            count.down = count.stored_down = self._cells.value((*count.owner, self._down))
+        if count.down is not None and count.down[0] + amount > COUNTER_SLOT_MAX:
             self._slot_is_full()
 
-    def _count_of(self, name: str, space: bytes) -> _MemberCount:
-        table = self._counts.setdefault(space, {})
-        count = table.get(name)
+    def _member(self, name: str) -> bytes:
+        """Validate and encode a member's name, once per group."""
+        member = self._members.get(name)
+        if member is None:
+            member = name_bytes(name)
+            self._counting.check_member(member)
+            self._members[name] = member
+        return member
+
+    def _counter(self, space: bytes, member: bytes) -> _Counter:
+        owner = (space, member)
+        count = self._counters.get(owner)
         if count is None:
-            member = self._names.get(name)
-            if member is None:
-                member = name_bytes(name)
-                self._counting.check_member(member)
-                self._names[name] = member
-            total = self._cells.total((space, member))
-            up = self._cells.value((space, member, self._up))
-            count = table[name] = _MemberCount(space, member, total, up)
+            count = self._counters[owner] = _Counter(owner, (space, member, self._up), self._cells)
         return count
 
     def _slot_is_full(self) -> NoReturn:
@@ -376,19 +350,18 @@ class SumCounting:
             Refused: among others `key_conflict`: the key was counted with other content.
         """
         counting, writer = self._counting, self._counting.writer
-        member = self._names.get(entry.member) or name_bytes(entry.member)
+        member = self._member(entry.member)
         at_ms = entry.at
         if type(at_ms) is not int or not self._keys_from_ms < at_ms <= writer.now_ms:
             at_ms = self._time_of_key(entry)
         board = self._board
         groups = record_groups(board.name, member, key, at_ms, board.generation)
         records = self._cells.records(groups)
-        for space, record in self._new_records.get(groups[0][1:], ()):
-            if any(space == near for near, _, _ in groups):
-                records.append((writer.inc, record))
+        for group in groups:
+            if group in self._new_records:
+                records.append((writer.inc, self._new_records[group]))
         content = idempotency_record.content_of(amount, at_ms)
         if records:
-            counting.check_member(member)
             bucket = at_ms // RECORD_BUCKET_MS
             records = [r for r in records if r[1].at_ms // RECORD_BUCKET_MS == bucket] or records
             first = idempotency_record.first(records)
@@ -405,7 +378,7 @@ class SumCounting:
             )
             self._effect.notes[place] = Note((), hybrid_clock.ms_of(first.hlc))
             return {
-                route.window: self._count_of(entry.member, route.space).score
+                route.window: self._counter(route.space, member).score
                 for route in (*routes.open, *routes.closed)
                 if route.shown
             }
@@ -413,9 +386,7 @@ class SumCounting:
             series = keys_series(board.name, board.generation)
             raise records_are_full(writer.records_held_by(series), writer.records_max)
         routes = counting.routes(place, at_ms)
-        scores = self._add(entry.member, amount, at_ms, routes.open, recorded=True)
-        self._write_record(groups[0], amount, at_ms, content, entry.member)
-        return scores
+        return self._add_recorded(groups[0], entry.member, amount, at_ms, content, routes.open)
 
     def _count_in_missing(
         self,
@@ -440,11 +411,8 @@ class SumCounting:
         missing = tuple(route for route in routes if (route.shape, route.window) not in counted)
         if not missing or len(self._effect.records) >= writer.records_left:
             return
-        try:
-            self._add(name, amount, at_ms, missing, recorded=True)
-        except OutOfRange:
-            return  # what was counted stays counted; these windows have no room for it
-        self._write_record(group, amount, at_ms, content, name)
+        with suppress(OutOfRange):  # the retry succeeds even if these windows have no room for it
+            self._add_recorded(group, name, amount, at_ms, content, missing)
 
     def _time_of_key(self, entry: Entry) -> int:
         """The time of a keyed entry, while its key can still be recorded from others.
@@ -479,22 +447,24 @@ class SumCounting:
             )
         return at_ms
 
-    def _write_record(
-        self, group: SlotGroup, amount: int, at_ms: int, content: bytes, name: str
-    ) -> None:
-        """Write the record of an entry that was just counted, in the group of its key."""
-        effect = self._effect
+    def _add_recorded(
+        self,
+        group: SlotGroup,
+        name: str,
+        amount: int,
+        at_ms: int,
+        content: bytes,
+        routes: tuple[Route, ...],
+    ) -> dict[str, int]:
+        """Count an entry as `_add` does, and write its record in the group of its key."""
+        effects: list[Effect] = []
+        scores, effect = self._add(name, amount, at_ms, routes, effects), self._effect
         effect.hlc = hybrid_clock.tick(effect.hlc, self._counting.writer.now_ms)
-        effects = tuple(
-            [
-                effect_of((route.shape, route.window, amount, *count.after(amount)))
-                for route, count in zip(self._routes, self._current[name], strict=True)
-            ]
-        )
-        record = record_of((effect.hlc, at_ms, content, self._board.generation, effects))
+        record = record_of((effect.hlc, at_ms, content, self._board.generation, tuple(effects)))
         space, member, prefix = group
         effect.records.append(((space, member, prefix + self._inc), record))
-        self._new_records.setdefault((member, prefix), []).append((space, record))
+        self._new_records[group] = record
+        return scores
 
 
 def _only_grows(amount: int, board: str) -> NoReturn:

@@ -16,6 +16,7 @@ from agent.errors import Malformed
 # Of so many generations of a board in a row the records stand together: a board that is reset each
 # day gets there after 179 years. Frozen: all agents of a ring go by it.
 KEYS_GENERATIONS = 2**16
+_RECORD = Kind.RECORD
 
 
 def keys_generation(generation: int) -> int:
@@ -46,10 +47,9 @@ def record_groups(
     board: str, member: bytes, key: bytes, at_ms: int, generation: int
 ) -> list[SlotGroup]:
     """The groups of slots with the records of a key, that of its time first."""
-    prefix, kept = prefix_of_key(Kind.RECORD, key), keys_generation(generation)
-    return [
-        (space, member, prefix) for space in _spaces_near(board, at_ms // RECORD_BUCKET_MS, kept)
-    ]
+    prefix = prefix_of_key(_RECORD, key)
+    spaces = _spaces_near(board, at_ms // RECORD_BUCKET_MS, generation)
+    return [(space, member, prefix) for space in spaces]
 
 
 @lru_cache(4096)

@@ -38,14 +38,14 @@ Moment = Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 
 
 class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A window as a board's owner writes it.
+    """A time window in a board definition.
 
     name: `all`, `hour`, `day`, `week`, `month`, `season:NAME`, or sliding: `last:7d`, `last:24h`.
-    zone: the IANA time zone whose clock bounds hours, days, weeks and months.
-    grace: how long after its end a window still takes late entries; None is 10 minutes.
-    keep: how long it stays after that; None is the default of its kind.
-    start, end: of a season, RFC 3339; the end does not belong to it.
-    certify: whether it gets a certified final (finals.py); not for `all` and sliding windows.
+    zone: the IANA time zone for the boundaries of hours, days, weeks and months.
+    grace: how long after its end a window accepts late entries; 10 minutes by default.
+    keep: how long it is retained after that; the default depends on the kind of window.
+    start, end: the bounds of a season in RFC 3339; the end is exclusive.
+    certify: whether it gets certified final standings; not for `all` and sliding windows.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
