@@ -38,7 +38,8 @@ groups:
         for: 5m
         labels: {severity: warning}
       - alert: TallyringPeerSilent
-        expr: time() - tallyring_peer_last_success_ms / 1000 > 30
+        # A peer is down after 30 s without an exchange, even if it has not been reached since a restart.
+        expr: max without (state) (tallyring_peer_state{state="down"}) == 1
         for: 1m
         labels: {severity: warning}
       - alert: TallyringPeerBehind

@@ -17,7 +17,7 @@ tests:
       - {series: 'tallyring_projection_behind_seconds{instance="eu"}', values: 6x90}
       - {series: 'tallyring_projection_phase{instance="eu", phase="following"}', values: 0x90}
       - {series: 'tallyring_projection_phase{instance="eu", phase="waiting"}', values: 0x90}
-      - {series: 'tallyring_peer_last_success_ms{instance="eu", peer="us"}', values: 0x90}
+      - {series: 'tallyring_peer_state{instance="eu", peer="us", state="down"}', values: 1x90}
       - {series: 'tallyring_peer_rows_behind{instance="eu", peer="us"}', values: 20000x90}
       - {series: 'tallyring_peer_clock_offset_ms{instance="eu", peer="us"}', values: -2000x90}
       - {series: 'tallyring_incarnations{instance="eu"}', values: 1+1x90}
@@ -56,7 +56,8 @@ tests:
       - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="+Inf", method="POST", route="/v1/boards/{board}/entries"}', values: 0+100x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="following"}', values: 0x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="waiting"}', values: 1x90}
-      - {series: 'tallyring_peer_last_success_ms{instance="us", peer="eu"}', values: 0+60000x90}
+      - {series: 'tallyring_peer_state{instance="us", peer="eu", state="down"}', values: 0x90}
+      - {series: 'tallyring_peer_state{instance="us", peer="eu", state="ok"}', values: 1x90}
       - {series: 'tallyring_peer_rows_behind{instance="us", peer="eu"}', values: 0 20000 0x90}
       - {series: 'tallyring_incarnations{instance="us"}', values: 1x90}
     alert_rule_test:

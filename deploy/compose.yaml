@@ -6,7 +6,6 @@ name: tallyring
 
 x-agent: &agent
   image: tallyring
-  build: {context: .., dockerfile: deploy/Dockerfile}
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
@@ -14,6 +13,7 @@ x-agent: &agent
 
 x-region: &region
   <<: *agent
+  pull_policy: never # built by the secrets service
   restart: unless-stopped
   stop_grace_period: 1m # what waits in memory is written to the database
   depends_on:
@@ -22,6 +22,9 @@ x-region: &region
 services:
   secrets:
     <<: *agent
+    # Only this service builds the image: concurrent builds of one tag conflict.
+    build: {context: .., dockerfile: deploy/Dockerfile}
+    pull_policy: build
     entrypoint: [sh, /secrets.sh, /run/tallyring]
     command: []
     volumes: ["./secrets.sh:/secrets.sh:ro", "secrets:/run/tallyring"]

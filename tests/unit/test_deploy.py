@@ -162,3 +162,16 @@ def test_the_page_shows_configurations_that_an_agent_takes() -> None:
     assert f"Environment=SQLITE_TMPDIR={config.agent.data_dir.parent}" in unit
     assert config.advertise in config.ring.seeds
     parse(documented | tomllib.loads(redis), Path("/etc/tallyring"), {})
+
+
+def test_compose_builds_the_image_once_and_never_pulls_it():
+    services = documents("compose.yaml")[0]["services"].values()
+    users = [service for service in services if service["image"] == "tallyring"]
+    assert sum("build" in service for service in users) == 1
+    assert {service["pull_policy"] for service in users} == {"build", "never"}
+
+
+def test_systemd_allows_the_resource_calls_after_denying_their_group():
+    filters = re.findall(r"^SystemCallFilter=(.*)", page("deploy/tallyring.service"), re.MULTILINE)
+    assert not filters[-1].startswith("~")
+    assert {"setpriority", "setrlimit"} <= set(filters[-1].split())
