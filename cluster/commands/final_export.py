@@ -6,8 +6,11 @@ The rows' digests make the hash, the header holds the hash, and the signature co
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from codecs import BOM_UTF8
+from collections.abc import Generator, Mapping
+from contextlib import closing
 from dataclasses import dataclass
+from io import TextIOWrapper
 from pathlib import Path
 from types import MappingProxyType
 
@@ -17,8 +20,10 @@ from agent.boards.final_rows import FinalHash, FinalRow, hash_of_shards
 from agent.crdt.space import decode_space
 from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, read_row
 from agent.finals.signing import is_signed
+from agent.text_files import encoding_of
 
 LINE_BYTES_MAX = 64 * 2**10  # the longest line is far shorter; a file of another kind may have any
+WHOLE_LINE = (b"}\n", b"}\r\n")
 
 
 class ExportError(ValueError):
@@ -54,12 +59,12 @@ def verify(path: Path) -> Verified:
         ExportError: it is not whole, or something in it was changed.
         OSError: it can't be read.
     """
-    with path.open("rb") as file:
-        first = file.readline(LINE_BYTES_MAX).removesuffix(b"\n")
+    with closing(_lines(path)) as lines:
+        first = next(lines, b"").removesuffix(b"\n")
         header = _header(first)
         hashes = Hashes(header)
         for number in range(header.members):
-            line = file.readline(LINE_BYTES_MAX)
+            line = next(lines, b"")
             if not line.endswith(b"\n"):
                 raise ExportError(f"it ends early, in line {number + 2} of {header.members + 2}")
             try:
@@ -68,18 +73,29 @@ def verify(path: Path) -> Verified:
                 raise ExportError(f"line {number + 2} is not as it was signed: {error}") from None
         if not hashes.fit():
             raise ExportError("the rows do not have the hash that the first line names")
-        last = file.readline(LINE_BYTES_MAX)
+        last = next(lines, b"")
         if not last:
             raise ExportError("it ends early: the signature is not there")
         try:
             end = read_line(EndLine, last)
         except ValueError as error:
             raise ExportError(f"line {header.members + 2} is no signature: {error}") from None
-        if file.read(1):
+        if next(lines, b""):
             raise ExportError("something follows after the signature")
     if end.rows != header.members or not is_signed(first, end):
         raise ExportError("the signature is not one of the first line")
     return Verified(header, end)
+
+
+def _lines(path: Path) -> Generator[bytes, None, None]:
+    """Yield the non-blank lines as they were signed: UTF-8 with LF and no BOM."""
+    with path.open("rb") as file, TextIOWrapper(file, encoding_of(file.peek(4))) as text:
+        try:
+            while line := text.readline(LINE_BYTES_MAX):
+                if line.strip(" \t\n"):
+                    yield line.encode()
+        except UnicodeDecodeError as error:
+            raise ExportError(f"file is not valid {error.encoding.upper()} text") from None
 
 
 class Hashes:
@@ -143,7 +159,7 @@ def read_partial(
             if first and not b'{"format":"tallyring final'.startswith(first[:26]):
                 raise ExportError("it is no export of a final")
             return None
-        header = _header(first.removesuffix(b"\n"))
+        header = _header(first.removeprefix(BOM_UTF8).rstrip(b"\r\n"))
         for field, value in expected.items():
             present = getattr(header, field)
             if value not in (None, present):
@@ -151,8 +167,8 @@ def read_partial(
         size, rows = len(first), 0
         while rows < header.members:
             line = file.readline(LINE_BYTES_MAX)
-            if not line.endswith(b"\n"):
+            if not line.endswith(WHOLE_LINE):
                 return PartialExport(header, rows, size, complete=False)
             size, rows = size + len(line), rows + 1
         end = file.readline(LINE_BYTES_MAX)
-        return PartialExport(header, rows, size, complete=end.endswith(b"\n"))
+        return PartialExport(header, rows, size, complete=end.endswith(WHOLE_LINE))

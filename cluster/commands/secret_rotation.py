@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import name_of_secret, read_secrets
 from agent.store.lock import give, sync_folder
+from agent.text_files import encoding_of
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError, safe
 
@@ -185,9 +186,11 @@ def _known_by_all(api: Api, name: str) -> list[str]:
 def _read(path: Path) -> SecretFile:
     try:
         secrets = read_secrets(path)
-        marks = [line for line in path.read_bytes().splitlines() if line.startswith(MARK)]
+        content = path.read_bytes()
     except ConfigError as error:
         raise CommandError(f"{error.detail}", error.hint) from None
+    lines = content.decode(encoding_of(content), "replace").encode().splitlines()
+    marks = [line for line in lines if line.startswith(MARK)]
     held = SecretFile(secrets, None)
     if len(secrets) == 1 or not marks:
         return held

@@ -24,13 +24,19 @@ import csv
 import gzip
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+import zlib
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from io import StringIO
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, TextIO
+from typing import Any, NamedTuple, Protocol
 
+import msgspec
+
+from agent.boards.definition import Definition, check
+from agent.errors import TallyringError
+from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
 
 REGIONS_MAX = 8
@@ -134,53 +140,63 @@ class OwnInput:
         return iter(self._rows)
 
 
-@contextmanager
-def _opened(path: Path) -> Iterator[TextIO]:
-    if path.suffix == ".gz":
-        with gzip.open(path, "rt", encoding="utf-8", newline="") as file:
-            yield file
-    else:
-        with path.open(encoding="utf-8", newline="") as file:
-            yield file
+def _read(path: Path) -> str:
+    try:
+        content = path.read_bytes()
+        return decode_text(gzip.decompress(content) if path.suffix == ".gz" else content, str(path))
+    except TextFileError as error:
+        raise InputError(str(error)) from error
+    except (OSError, EOFError, zlib.error) as error:
+        raise InputError(f"cannot read {path}: {error}") from error
+
+
+def _json(text: str, place: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise InputError(f"{place}: not JSON: {error}") from error
 
 
 def _records(path: Path) -> Iterator[tuple[str, dict[str, Any]]]:
     """The file's rows as (place, record)."""
-    lines = {".json", ".jsonl", ".ndjson"} & set(path.suffixes)
+    is_json = {".json", ".jsonl", ".ndjson"} & set(map(str.lower, path.suffixes))
     try:
-        with _opened(path) as file:
-            parsed = _json_lines(path, file) if lines else _csv_lines(path, file)
-            yield from parsed
-    except (OSError, UnicodeDecodeError, EOFError, csv.Error) as error:
-        raise InputError(f"{path}: can't be read: {error}") from error
+        yield from (_json_lines if is_json else _csv_lines)(path, _read(path))
+    except csv.Error as error:
+        raise InputError(f"{path}: invalid CSV: {error}") from error
 
 
-def _json_lines(path: Path, file: Iterable[str]) -> Iterator[tuple[str, dict[str, Any]]]:
-    for number, line in enumerate(file, 1):
+def _json_lines(path: Path, text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    for number, line in enumerate(StringIO(text), 1):
         if not line.strip():
             continue
-        try:
-            record = json.loads(line)
-        except ValueError as error:
-            raise InputError(f"{path}:{number}: not JSON: {error}") from error
+        record = _json(line, f"{path}:{number}")
         if not isinstance(record, dict):
             raise InputError(f"{path}:{number}: not a JSON object")
         yield f"{path}:{number}", record
 
 
-def _csv_lines(path: Path, file: Iterable[str]) -> Iterator[tuple[str, dict[str, Any]]]:
-    reader = csv.DictReader(file)
-    for record in reader:
+def _csv_lines(path: Path, text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Read CSV as spreadsheets save it. Cells are not trimmed: spaces may be part of a name."""
+    first_line = text.lstrip().partition("\n")[0]
+    delimiter = max(",;\t|", key=first_line.count)
+    padded = f"{delimiter} " in first_line
+    reader = csv.reader(StringIO(text), delimiter=delimiter, skipinitialspace=padded)
+    rows = (row for row in reader if "".join(row).strip() and row != ["sep=", ""])
+    header = [name.strip().lower() for name in next(rows, ())]
+    for name in COLUMNS:
+        if header.count(name) > 1:
+            raise InputError(f"{path}:{reader.line_num}: duplicate column {name!r}")
+    if header and "region" not in header:
+        raise InputError(f"{path}:{reader.line_num}: expected a header with a 'region' column")
+    for row in rows:
         place = f"{path}:{reader.line_num}"
-        if None in record or None in record.values():
-            raise InputError(f"{place}: has not as many columns as the header")
-        kept: dict[str, Any] = {name: text for name, text in record.items() if text != ""}
-        if "data" in kept:
-            try:
-                kept["data"] = json.loads(kept["data"])
-            except ValueError as error:
-                raise InputError(f"{place}: data: not JSON: {error}") from error
-        yield place, kept
+        if len(row) != len(header):
+            raise InputError(f"{place}: expected {len(header)} columns, found {len(row)}")
+        record = {name: cell for name, cell in zip(header, row, strict=True) if cell}
+        if "data" in record:
+            record["data"] = _json(record["data"], f"{place}: data")
+        yield place, record
 
 
 def _own_row(
@@ -223,7 +239,7 @@ def _text(record: Mapping[str, Any], column: str, place: str) -> str:
 def _integer(value: Any, place: str) -> int:
     try:
         if isinstance(value, str):
-            return int(value)
+            return int(re.sub(r"\.00?$", "", value))  # "1.000" could mean a thousand
         if not isinstance(value, bool) and value == int(value):
             return int(value)
     except (TypeError, ValueError, OverflowError):
@@ -233,20 +249,17 @@ def _integer(value: Any, place: str) -> int:
 
 def _own_time(value: Any, place: str) -> int:
     text = str(value)
-    if re.fullmatch(r"-?\d+", text):
+    if re.fullmatch(r"-?\d{1,18}", text):
         return int(text)
     try:
-        moment = datetime.fromisoformat(text)
+        moment = datetime.fromisoformat(text.strip())
         return (moment - _EPOCH) // timedelta(milliseconds=1)
     except (TypeError, ValueError) as error:
-        raise InputError(f"{place}: at: {text!r} is not an RFC 3339 time: {error}") from error
+        raise InputError(f"{place}: at: {text!r} is not an RFC 3339 time with an offset") from error
 
 
 def _read_boards(path: Path) -> dict[str, BoardSpec]:
-    try:
-        document = json.loads(path.read_text())
-    except (OSError, ValueError) as error:
-        raise InputError(f"{path}: can't be read as JSON: {error}") from error
+    document = _json(_read(path), str(path))
     if not isinstance(document, dict):
         raise InputError(f"{path}: not a JSON object of boards")
     return {name: _spec(path, name, body) for name, body in document.items()}
@@ -260,8 +273,15 @@ def _spec(path: Path, name: str, body: Any) -> BoardSpec:
         raise InputError(f"{path}: {name}: {min(body.keys() - known)!r} can't be checked here")
     options = dict(body)
     score = options.pop("score", None)
+    bounds = None
+    if score is not None:
+        place = f"{path}: {name}: score"
+        if not isinstance(score, dict) or not {"min", "max"} <= score.keys():
+            raise InputError(f"{place}: min and max are required")
+        bounds = _integer(score["min"], f"{place}.min"), _integer(score["max"], f"{place}.max")
+    spec = BoardSpec(name, score=bounds, **options)
     try:
-        bounds = None if score is None else (int(score["min"]), int(score["max"]))
-    except (TypeError, KeyError, ValueError) as error:
-        raise InputError(f"{path}: {name}: score: needs min and max") from error
-    return BoardSpec(name, score=bounds, **options)
+        check(msgspec.convert(spec.document() | options, Definition))
+    except (msgspec.ValidationError, TallyringError) as error:
+        raise InputError(f"{path}: {name}: {error}") from error
+    return spec
