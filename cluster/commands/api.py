@@ -54,6 +54,15 @@ class Api:
         """GET; see `send`."""
         return self.send("GET", path, None, query)
 
+    def get_page(self, path: str, cursor: str | None, **query: Any) -> dict[str, Any]:
+        """GET the page that follows `cursor`, which the first release calls `after`."""
+        try:
+            return self.get(path, cursor=cursor, **query)
+        except CommandError as error:
+            if "unknown parameter 'cursor'" not in error.message:
+                raise
+        return self.get(path, after=cursor, **query)
+
     def send(
         self, method: str, path: str, body: Any = None, query: dict[str, Any] | None = None
     ) -> dict[str, Any]:
@@ -130,7 +139,7 @@ class Api:
         # An operator wants the present state, not a cached one.
         headers = {"Cache-Control": "no-cache", "Connection": "close", **(headers or {})}
         if self.token:
-            headers["Authorization"] = f"Bearer {self.token}"
+            headers["Authorization"] = f"Bearer {_clean_token(self.token)}"
         if body is not None:
             headers["Content-Type"] = "application/json"
         with self._reading(method):
@@ -222,6 +231,14 @@ def connection_to(
     return connection, address.path.rstrip("/")
 
 
+def _clean_token(token: str) -> str:
+    """Strip the BOM and line ending that `$(cat FILE)` leaves. Errors never show the token."""
+    token = token.removeprefix("\ufeff").strip()
+    if not token.isprintable():
+        raise CommandError("--token: must be a single line without control characters")
+    return token
+
+
 def _problem(status: int, answer: dict[str, Any]) -> CommandError:
     """Turn a problem document into a CommandError."""
     code, detail = answer.get("code", ""), answer.get("detail", "")
@@ -229,6 +246,8 @@ def _problem(status: int, answer: dict[str, Any]) -> CommandError:
     if answer.get("definite") is False:
         message += "; it may have been stored nevertheless"
     hint = str(answer.get("hint") or "")
+    if code == "unknown_route":
+        hint = "check --url; if the agent is older than this command, upgrade the agent"
     for of_api, of_command in IN_OTHER_WORDS.items():
         hint = hint.replace(of_api, of_command)
     return CommandError(message, hint, answer)

@@ -71,7 +71,7 @@ def bans(api: Api, board: str | None, member: str | None, after: str | None, lim
         answer = api.get(_path(board, member))
         api.show(answer, lambda: _history(answer))
         return
-    answer = api.get("/v1/bans", board=board, cursor=after, limit=limit)
+    answer = api.get_page("/v1/bans", after, board=board, limit=limit)
     api.show(answer, lambda: _list(answer))
 
 
@@ -87,7 +87,7 @@ def _line(answer: dict[str, Any], done: str, already: str) -> str:
 
 def _unknown(answer: dict[str, Any]) -> str:
     """Warn in a second line if no member of that name has a score: it may be misspelt."""
-    if answer["scored"]:
+    if answer.get("scored", True):
         return ""
     where = "any board" if answer["board"] is None else answer["board"]
     return f"\nno score exists under this name on {where}: check the spelling"

@@ -218,7 +218,7 @@ def overruled(
 ) -> None:
     """Show the scores on the board NAME under AGENT's definition, which lost."""
     path = f"/v1/boards/{segment(name)}/overruled/{segment(agent)}/entries"
-    answer = api.get(path, window=window, generation=generation, cursor=after, limit=limit)
+    answer = api.get_page(path, after, window=window, generation=generation, limit=limit)
     api.show(answer, lambda: _lost(answer))
 
 
@@ -332,7 +332,8 @@ def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:
 
 def _changed(answer: dict[str, Any], dry_run: bool) -> str:
     would = "would be " if dry_run else ""
-    done = "created" if answer["created"] else "changed"
+    created = answer.get("created", (answer["generation"], answer["version"]) == (0, 1))
+    done = "created" if created else "changed"
     what = f"{would}{done}" if answer["changed"] else "as it was: nothing to change"
     version = f"generation {answer['generation']}, version {answer['version']}"
     lines = [f"{answer['board']}: {what} ({version})"]

@@ -77,7 +77,7 @@ def _receipt(answer: dict[str, Any]) -> Table:
     waits = f"{plural(missing, 'agent')} to confirm" if missing else "a shard can't be reached"
     state = "complete" if answer["complete"] else waits
     title = f"{safe(answer['member'])}: erased at {answer['erased_at']}, {state}"
-    if answer.get("changed") and not answer["scored"]:
+    if answer.get("changed") and not answer.get("scored", True):
         title += "\nno score existed under this name here: check the spelling"
     made = Table("agent", "region", "confirmed", title=title)
     for each in answer["confirmations"]:

@@ -23,7 +23,7 @@ def results(
 ) -> None:
     """List MEMBER's results on a BOARD that keeps results, for review."""
     path = f"/v1/boards/{segment(board)}/results/{segment(member)}"
-    answer = api.get(path, window=window, cursor=after, limit=limit)
+    answer = api.get_page(path, after, window=window, limit=limit)
     api.show(answer, lambda: _list(answer))
 
 

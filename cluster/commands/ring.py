@@ -157,7 +157,7 @@ def leave(api: Api, shard: int | None, force: bool, dry_run: bool, wait: float) 
         api = replace(api, url=url_of(api.url, shard))
 
     def ask(*, dry_run: bool) -> dict[str, Any]:
-        body = {"dry_run": dry_run, "force": force}
+        body = {"dry_run": dry_run} | ({"force": True} if force else {})
         return api.send("POST", "/v1/ring/leave", body, {"shard": shard})
 
     answer = ask(dry_run=True)  # of several shards one may have to stay: then none leaves
@@ -165,7 +165,9 @@ def leave(api: Api, shard: int | None, force: bool, dry_run: bool, wait: float) 
         _say(api, answer)
         api.show(answer, lambda: "Nothing was changed.")
         return
-    processes = {shard: api} if shard is not None else _processes(api, answer["name"])
+    processes: dict[int | None, Api] = (
+        {shard: api} if shard is not None else _processes(api, answer["name"])
+    )
     answer = ask(dry_run=False)
     _say(api, answer)
     last = _drain(processes, time.monotonic() + wait)
@@ -241,11 +243,13 @@ def _confirmed(api: Api, name: str, until_s: float) -> list[str]:
     return waits
 
 
-def _processes(api: Api, name: str) -> dict[int, Api]:
+def _processes(api: Api, name: str) -> dict[int | None, Api]:
     """The process of each shard that an agent serves, at its own port: each leaves by itself."""
     from agent.shards import url_of
 
     asked = api.get("/v1/ring")
+    if "shards" not in asked:  # the first release has no shards and rejects the parameter
+        return {None: api}
     return {
         shard: replace(api, url=url_of(api.url, shard - asked["shard"]))
         for shard in range(len(asked["shards"]))
@@ -253,12 +257,12 @@ def _processes(api: Api, name: str) -> dict[int, Api]:
     }
 
 
-def _drain(processes: dict[int, Api], until_s: float) -> dict[str, Any] | None:
+def _drain(processes: dict[int | None, Api], until_s: float) -> dict[str, Any] | None:
     """Wait until all shards of an agent have left; returns the slowest's progress if time is up."""
     most = 0
     with progress_bar() as report:
         while True:
-            going = dict[int, dict[str, Any]]()
+            going = dict[int | None, dict[str, Any]]()
             for shard, api in processes.items():
                 leaving: dict[str, Any] | None = api.get("/v1/ring", shard=shard)["leaving"]
                 if leaving is None:

@@ -63,7 +63,7 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
                 "send writes to another one: it ends once the others have all its data",
             )
         )
-    ranks = answer["ranks"]
+    ranks = ranks_of(answer)
     if ranks["state"] in ("starting", "rebuilding"):
         total = "" if ranks["to_fill"] is None else f", {ranks['filled']:,} of {ranks['to_fill']:,}"
         problems.append(
@@ -80,6 +80,12 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
             )
         )
     return problems
+
+
+def ranks_of(answer: dict[str, Any]) -> dict[str, Any]:
+    """The state of the region's Redis, which the first release does not report."""
+    ranks: dict[str, Any] = answer.get("ranks", {"state": "not reported", "lag_ms": None})
+    return ranks
 
 
 def told(answer: dict[str, Any]) -> list[Problem]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from cluster.commands.ring_problems import GONE, is_new, told, under_way, wrong
+from cluster.commands.ring_problems import GONE, is_new, ranks_of, told, under_way, wrong
 from cluster.commands.terminal import Table, lag_text, plural, safe
 
 IMPOSSIBLE_SHOWN_MAX = 20
@@ -63,7 +63,7 @@ def _agents(answer: dict[str, Any], shown: int) -> Table:
             _state(member, contact, me),
             "" if me or gone else lag_text(member["lag_ms"]),
             "" if behind is None or gone else f"{behind:,}",
-            safe(member["version"]),
+            safe(member.get("version", "")),
             "" if cursor is None else f"{cursor['log'][:4]}:{cursor['lsn']}",
             str(len(member["incarnations"])),
             str(member["boot"] or ""),
@@ -109,9 +109,9 @@ def _behind(cell: dict[str, Any] | None) -> str:
 
 
 def _lines(answer: dict[str, Any]) -> list[str]:
-    me, ranks = answer["identity"], answer["ranks"]
+    me, ranks = answer["identity"], ranks_of(answer)
     why = f" ({safe(ranks['detail'])})" if ranks["state"] == "waiting" else ""
-    shards = answer["shards"]
+    shards = answer.get("shards", ())
     lines = [
         f"ranks of this region: {ranks['state']}, {_age(ranks)}{why}",
         *([f"shards of this region: {', '.join(map(safe, shards))}"] if len(shards) > 1 else []),

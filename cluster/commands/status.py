@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, token_option
-from cluster.commands.ring_problems import GONE, Problem, told, under_way, wrong
+from cluster.commands.ring_problems import GONE, Problem, ranks_of, told, under_way, wrong
 from cluster.commands.ring_tables import COLUMNS_MIN, agents
 from cluster.commands.terminal import (
     CheckError,
@@ -148,8 +148,8 @@ def _show(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
         say(f"Nothing to do yet: {'; '.join(waits)}")
     else:
         regions = {each["region"] for each in answer["members"] if each["status"] not in GONE}
-        ages = [age for its in answers.values() if (age := its["ranks"]["lag_ms"]) is not None]
-        ranks = f", ranks {lag_text(max(ages))} old" if ages else ""
+        ages = [age for its in answers.values() if (age := ranks_of(its)["lag_ms"]) is not None]
+        ranks = f", ranks {lag_text(max(ages))} old" if ages else ", rank age unknown"
         say(f"All is well: {plural(len(regions), 'region')} in step{ranks}")
     click.echo()
     for line in agents(answer, terminal_width(), COLUMNS_MIN):

@@ -8,7 +8,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import history, interface
+from tests.compatibility import cli_session, history, interface
 from tests.compatibility.agent_process import RELEASES, Agent, wait_for
 
 
@@ -67,6 +67,12 @@ def main(name, source_tree):
         Agent(Path(folder), "us", history.TUESDAY, tree, [eu.api.url]) as us,
     ):
         record(eu, us, target)
+        with Agent(Path(folder), "ap", history.TUESDAY, tree, [eu.api.url]) as ap:
+            eu.start()
+            ap.start()
+            wait_for(lambda: ap.scores("points"), history.SCORES["points", "all"])
+            wait_for(lambda: eu.api.get("/v1/ring")["identity"]["complete"])
+            cli_session.record(eu, ap, target / "cli.jsonl")
 
 
 if __name__ == "__main__":

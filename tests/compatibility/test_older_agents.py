@@ -1,0 +1,34 @@
+"""The CLI works against each released agent, replayed from its recorded responses."""
+
+import json
+
+import pytest
+
+from tests.compatibility import cli_session
+from tests.compatibility.agent_process import RELEASES
+
+ROUTES_ADDED_AFTER = {"89f2fb8": ("ring dismiss", "ring discount")}
+SESSIONS = [
+    pytest.param(release.name, command, exchanges, id=f"{release.name} {command}")
+    for release in sorted(RELEASES.iterdir())
+    for command, exchanges in map(json.loads, (release / "cli.jsonl").read_text().splitlines())
+]
+
+
+@pytest.mark.parametrize(("release", "command", "exchanges"), SESSIONS)
+def test_command_works(release, command, exchanges):
+    remaining = list(exchanges)
+
+    def replay(request):
+        recorded, status, body = remaining.pop(0)
+        assert request == recorded, "the request changed: record this release again"
+        return status, body
+
+    result = cli_session.run(command, "http://127.0.0.1:1", replay)
+    assert not remaining
+    if command.startswith(ROUTES_ADDED_AFTER.get(release, ())):
+        assert result.exit_code == 1
+        assert "upgrade" in result.stderr
+    else:
+        assert result.exit_code == 0, result.output
+        assert result.stdout
