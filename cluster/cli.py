@@ -12,46 +12,46 @@ from cluster.commands.lazy import LazyGroup
 # By section of `tallyring --help`: where each command is, and its line there.
 COMMANDS = {
     "Write": {
-        "add": ("scores.add", "Add to a member of a 'sum', 'mean' or 'trend' board."),
+        "add": ("scores.add", "Add to a score on a 'sum', 'mean' or 'trend' board."),
         "score": ("scores.score", "Submit a member's score."),
-        "counter": ("scores.counter", "Show a counter, or add to it."),
+        "counter": ("scores.counter", "Read or increment a counter."),
     },
     "Read": {
-        "top": ("scores.top", "Show the top of a board."),
-        "rank": ("scores.rank", "Show a member's rank, and its neighbours."),
-        "explain": ("explain.explain", "Show everything behind a member's score and rank."),
-        "final": ("finals.final", "Show, export and check certified finals."),
+        "top": ("scores.top", "Show a board's top-ranked members."),
+        "rank": ("scores.rank", "Show a member's rank and neighbors."),
+        "explain": ("explain.explain", "Explain a member's score and rank."),
+        "final": ("finals.final", "Show, export and verify final standings."),
     },
     "Boards": {
         "board": ("board.board", "List, show, define, reset and retire boards."),
-        "certify": ("finals.certify", "Certify a closed window without agents that are down."),
-        "rebuild": ("rebuild.rebuild", "Fill the region's Redis again from the agent's database."),
+        "certify": ("finals.certify", "Certify a closed window without unreachable agents."),
+        "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
     "Moderation": {
-        "ban": ("bans.ban", "Hide a member from all boards, or from one."),
+        "ban": ("bans.ban", "Hide a member from one board or all boards."),
         "unban": ("bans.unban", "Lift a ban."),
-        "bans": ("bans.bans", "List hidden members: from which board, until when, why."),
-        "results": ("results.results", "List the kept results of a member, for review."),
-        "retract": ("results.retract", "Remove one result of a member, for good."),
-        "erase": ("erase.erase", "Erase a member in all regions, and block its name for good."),
+        "bans": ("bans.bans", "List active bans."),
+        "results": ("results.results", "List a member's stored results."),
+        "retract": ("results.retract", "Permanently retract one result."),
+        "erase": ("erase.erase", "Permanently erase a member in all regions."),
     },
     "Ring": {
-        "status": ("status.status", "Say whether all is well, and if not, what to do."),
+        "status": ("status.status", "Check ring health and suggest fixes."),
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),
-        "ring": ("ring.ring", "Show the ring of agents, and change it."),
-        "audit": ("audit.audit", "Compare an agent's data with its peers', and with Redis."),
-        "backup": ("backup.backup", "Copy an agent's data into one file, also while it runs."),
+        "ring": ("ring.ring", "Inspect and manage the ring's agents."),
+        "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
+        "backup": ("backup.backup", "Back up a running or stopped agent."),
         "restore": ("restore.restore", "Restore an agent's database from a backup."),
-        "import": ("import_cells.import_cells", "Import what only a removed agent's file has."),
-        "size": ("size.size", "Calculate how many shards and machines a region needs."),
-        "token": ("token.token", "Create a token for clients, and its lines for the tokens file."),
+        "import": ("import_cells.import_cells", "Import unreplicated data from a removed agent."),
+        "size": ("size.size", "Estimate the shards and machines needed per region."),
+        "token": ("token.token", "Create an API token and its tokens file entry."),
     },
     "Development": {
-        "try": ("try_ring.try_ring", "Start two regions with a small living game."),
-        "demo": ("demo.demo", "Replay real data in three regions, cut a link, check all."),
-        "simulate": ("simulate.simulate", "Simulate the protocol in virtual time, with faults."),
-        "chaos": ("chaos.chaos", "Inject faults into a ring of real agents; check all totals."),
-        "bench": ("bench.bench", "Run the benchmark beside Valkey; needs a source checkout."),
+        "try": ("try_ring.try_ring", "Start two local regions with a sample game."),
+        "demo": ("demo.demo", "Replay real data through a network partition."),
+        "simulate": ("simulate.simulate", "Run deterministic protocol simulations with faults."),
+        "chaos": ("chaos.chaos", "Inject faults into a local ring and verify totals."),
+        "bench": ("bench.bench", "Run the benchmarks (requires a source checkout)."),
     },
 }
 
@@ -60,12 +60,12 @@ COMMANDS = {
     cls=LazyGroup,
     lazy=COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="New here: tallyring try. At night: tallyring status.",
+    epilog="Run 'tallyring try' to get started, or 'tallyring status' to troubleshoot.",
 )
 @click.version_option(package_name="tallyring", prog_name="tallyring")
 @click.pass_context
 def main(context: click.Context) -> None:
-    """Tallyring: counters and leaderboards that many regions write and each ranks locally."""
+    """Tallyring: multi-region counters and leaderboards with local writes and ranks."""
     # Backups, exports and databases are readable only by the user who runs the command.
     context.call_on_close(partial(os.umask, os.umask(0o077)))
 

@@ -1,6 +1,6 @@
 """Sizing: how many shards and machines a region needs, calculated from measured figures. Pure.
 
-The figures are those of docs/benchmarks.md; docs/sizing.md names every assumption.
+The figures are those of docs/benchmarks.md; docs/operations/sizing.md names every assumption.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def size_of(players: int, matches: float, rankings: int, regions: int = 3) -> Si
     shard_s = results_a_s * (here * RESULT_US + (1 - here) * MERGED_US) / 1e6
     shards = 2 ** math.ceil(math.log2(max(1.0, shard_s / BUSY_MAX)))
     if shards > SHARDS_MAX:
-        raise ValueError(f"{shards} shards would be needed, and {SHARDS_MAX} are possible")
+        raise ValueError(f"{shards} shards are required; the maximum is {SHARDS_MAX}")
     updates_a_s = results_a_s * rankings
     redis_servers = math.ceil(updates_a_s / RANKS_A_S / BUSY_MAX)
     members = [players * each for each in islice(cycle(REACH), rankings)]

@@ -97,14 +97,14 @@ async def _keep_up(ring: LocalRing, name: str, tell: Callable[[str], None]) -> N
     while True:
         process = ring[name].process
         if process is not None and process.returncode is not None:
-            tell(f"{name} has ended; it starts again in {AWAY_S:.0f} s. The other region goes on")
+            tell(f"{name} exited and restarts in {AWAY_S:.0f} s. The other region keeps running")
             await asyncio.sleep(AWAY_S)
             try:
                 await ring.start(name)
             except RingError as error:  # it has left the ring, say
-                tell(f"{name} does not start again: {error}")
+                tell(f"{name} failed to restart: {error}")
                 return
-            tell(f"{name} is back")
+            tell(f"{name} has restarted")
         await asyncio.sleep(LOOK_S)
 
 

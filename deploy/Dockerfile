@@ -1,5 +1,5 @@
 # docker build -f deploy/Dockerfile -t tallyring .
-# Runs as user 10001 and writes to /var/lib/tallyring alone, so the root can be read-only.
+# Runs as user 10001 and writes only to /var/lib/tallyring, so the root filesystem can be read-only.
 FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
 COPY . .
@@ -10,7 +10,7 @@ FROM python:3.11-slim-bookworm
 COPY --from=build /opt/tallyring /opt/tallyring
 COPY deploy/agent.toml /etc/tallyring/
 RUN install -d -o 10001 -g 10001 -m 700 /var/lib/tallyring && install -d -o 10001 -g 10001 /run/tallyring
-# SQLite writes a whole copy of the database to SQLITE_TMPDIR after erasures.
+# SQLite writes a full copy of the database to SQLITE_TMPDIR after erasures.
 ENV PATH=/opt/tallyring/bin:$PATH PYTHONDONTWRITEBYTECODE=1 SQLITE_TMPDIR=/var/lib/tallyring
 USER 10001:10001
 VOLUME /var/lib/tallyring

@@ -1,4 +1,4 @@
-# What each means and what to do: docs/metrics.md, "Alerts". `promtool test rules alerts_test.yml` fires each once.
+# See docs/operations/monitoring.md for causes and fixes. Test with `promtool test rules alerts_test.yml`.
 groups:
   - name: tallyring
     rules:

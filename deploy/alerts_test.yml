@@ -2,7 +2,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: everything is wrong in eu, and each alert fires
+  - name: every alert fires for an unhealthy agent
     interval: 1m
     input_series:
       - {series: 'up{job="tallyring", instance="eu"}', values: 0x90}
@@ -45,7 +45,7 @@ tests:
       - {alertname: TallyringScoresClamped, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRateLimited, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: info}}]}
 
-  - name: a healthy agent that waits for another one of its region, and none fires
+  - name: no alert fires for a healthy standby agent
     interval: 1m
     input_series:
       - {series: 'up{job="tallyring", instance="us"}', values: 1x90}

@@ -1,4 +1,4 @@
-# Two regions on one machine, to try and to copy from:
+# Example deployment with two regions on one machine:
 #   docker compose -f deploy/compose.yaml up --build
 #   docker compose -f deploy/compose.yaml exec eu sh -c 'tallyring ring status --token "$(cat /run/tallyring/operator.token)"'
 # Agents: http://127.0.0.1:7401 and :7402. Prometheus: :9090. Grafana: :3000.
@@ -15,7 +15,7 @@ x-region: &region
   <<: *agent
   pull_policy: never # built by the secrets service
   restart: unless-stopped
-  stop_grace_period: 1m # what waits in memory is written to the database
+  stop_grace_period: 1m # time to flush buffered writes to the database
   depends_on:
     secrets: {condition: service_completed_successfully}
 
@@ -50,7 +50,7 @@ services:
     ports: ["127.0.0.1:7402:7401"]
     volumes: ["us:/var/lib/tallyring", "secrets:/run/tallyring:ro"]
 
-  # Ranks are a copy, which the agent fills again: nothing is saved.
+  # Persistence is disabled because the agent rebuilds ranks from its database.
   eu-valkey: &valkey
     image: valkey/valkey:8.1
     command: [valkey-server, --save, ""]
@@ -71,7 +71,7 @@ services:
   grafana:
     image: grafana/grafana:12.0.0
     restart: unless-stopped
-    environment: {GF_AUTH_ANONYMOUS_ENABLED: "true"} # whoever reaches the port may look
+    environment: {GF_AUTH_ANONYMOUS_ENABLED: "true"} # read access without login
     ports: ["127.0.0.1:3000:3000"]
     volumes: ["./grafana.json:/dashboards/tallyring.json:ro"]
     configs:

@@ -1,4 +1,4 @@
-# As compose.yaml uses it. Elsewhere: your agents' addresses, and a token with the scope `read`.
+# Used by compose.yaml. For other deployments, set your agent addresses and a token with the `read` scope.
 global: {scrape_interval: 15s}
 rule_files: [alerts.yml]
 scrape_configs:

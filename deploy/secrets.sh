@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes a ring's secrets in a folder, once: `secrets.sh FOLDER`. `tallyring` has to be on the PATH.
-#   ring.secret                        for every agent of the ring, and nobody else
+# Usage: secrets.sh FOLDER. Creates a ring's credentials unless they exist. Requires `tallyring` on PATH.
+#   ring.secret                        shared by the ring's agents only
 #   tokens.toml                        hashes of the tokens, for the agents
 #   operator.token, prometheus.token   for `tallyring --token` and for Prometheus
 set -eu
@@ -16,6 +16,6 @@ token() {
 }
 token operator --scope read --scope write --scope admin
 token prometheus --scope read
-chmod 644 prometheus.token # it runs as another user
+chmod 644 prometheus.token # Prometheus runs as a different user
 python3 -c 'import secrets; print(secrets.token_hex(32))' > new
 mv new ring.secret

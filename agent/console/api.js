@@ -1,11 +1,11 @@
-// Calls the agent's HTTP API (docs/api.md). URLs are relative, so that the console also works
+// Calls the agent's HTTP API (docs/reference/api.md). URLs are relative, so that the console also works
 // behind a proxy's sub-path.
 import { useEffect, useRef, useState } from "./html.js";
 
 const ANSWER_MS = 10_000;
 const TOKEN = "tallyring.token";
 
-// An answer that is not a success, as docs/errors.md describes it, or none at all.
+// An answer that is not a success, as docs/reference/errors.md describes it, or none at all.
 export class Problem extends Error {
   constructor({ code, detail, hint = "" }) {
     super(detail);
@@ -31,8 +31,8 @@ export async function call(method, path, body, headers = {}, waitMs = ANSWER_MS)
   } catch {
     throw new Problem({
       code: "unreachable",
-      detail: "This agent does not answer.",
-      hint: "Look whether its process runs: its log says why it ended. The other regions go on.",
+      detail: "This agent is not responding.",
+      hint: "Check that the agent is running, and inspect its log. Other regions run independently.",
     });
   }
   if (!response.ok) throw await problemOf(response);
@@ -43,8 +43,8 @@ async function problemOf(response) {
   if (response.headers.get("Content-Type") === "application/problem+json") {
     return new Problem(await response.json());
   }
-  const detail = `The answer was ${response.status} ${response.statusText}, not the agent's.`;
-  return new Problem({ code: "proxy", detail, hint: "Look at the proxy in front of it." });
+  const detail = `Unexpected response: ${response.status} ${response.statusText}.`;
+  return new Problem({ code: "proxy", detail, hint: "Check the proxy in front of the agent." });
 }
 
 export const get = async (path) => (await call("GET", path)).json();

@@ -68,13 +68,13 @@ function TokenForm({ problem, enter }) {
   };
   return html`<article class="token">
     <h1>Tallyring</h1>
-    <p>This agent wants a token. <code>tallyring token NAME --scope read</code> makes one.</p>
+    <p>A token is required. Create one with <code>tallyring token NAME --scope read</code>.</p>
     <form onSubmit=${submit}>
       <label>Token
         <input name="token" type="password" autocomplete="current-password" required autofocus />
       </label>
-      <button>Open</button>
-      <small>It is kept in this tab until you close it.</small>
+      <button>Sign in</button>
+      <small>The token is stored in this tab until you close it.</small>
     </form>
     <${ProblemBox} problem=${problem} />
   </article>`;
@@ -99,7 +99,7 @@ function Console({ caller }) {
         <a key=${its} href=${`#/${its}`} aria-current=${its === shown ? "page" : undefined}>
           ${VIEWS[its].title}</a>`)}
       </nav>
-      ${hasToken() && html`<button class="quiet" onClick=${leave}>Forget token</button>`}
+      ${hasToken() && html`<button class="quiet" onClick=${leave}>Sign out</button>`}
     </header>
     <main key=${`${shown}/${name}`} tabindex="-1">
       <${View} name=${name} options=${options} caller=${caller} />

@@ -48,9 +48,9 @@ export function Board({ name, options, caller }) {
       </label>
       <${PlayerSearch} label="Player on this board" name=${member} find=${setMember} />
     </div>
-    ${state === "open" && closesAt && html`<p>Takes results until <${Time} at=${closesAt} />.</p>`}
+    ${state === "open" && closesAt && html`<p>Open for entries until <${Time} at=${closesAt} />.</p>`}
     <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member} />
-    ${member && html`<button class="quiet" onClick=${() => setMember("")}>← the top</button>`}
+    ${member && html`<button class="quiet" onClick=${() => setMember("")}>← top ranks</button>`}
     ${caller.scopes.includes("admin") && html`
       <${Card} title="Change or reset this board">
         <${DefinitionForm} key=${tag} board=${board} tag=${tag} changed=${reload} /><//>
@@ -66,14 +66,14 @@ function Retirement({ board: { board, windows }, tag }) {
     return [
       ...pages.map(({ total, window }) =>
         `the ranks of ${plural(total, "player")}, ${windowWords(window)}`),
-      "what is written to it from now on; if it is defined again, it begins at nothing",
+      "future writes, which are rejected; redefining the board starts it empty",
     ];
   };
   const retire = async () => {
     await call("DELETE", pathOf("boards", board), undefined, { "If-Match": tag });
     location.hash = "#/boards";
   };
-  return html`<p>A retired board has no ranks and takes no entries. Certified finals stay.</p>
+  return html`<p>A retired board serves no ranks and rejects entries. Final standings are kept.</p>
     <${ForGood} button=${`Retire ${board}`} look=${look} change=${retire} />`;
 }
 
@@ -135,7 +135,7 @@ function Top({ board, window }) {
     <${ProblemBox} problem=${problem} />
     <article>
       <h2>Top of ${plural(page.total, "player")} ${oldSince
-        ? html`<small>as it was ${span(Date.now() - oldSince)} ago</small>`
+        ? html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`
         : html`<small class="live">live</small>`}</h2>
       <${Ranks} entries=${page.entries} />
     </article>`;
@@ -156,7 +156,7 @@ function Around({ board, window, member }) {
 }
 
 function Ranks({ entries, member }) {
-  if (!entries.length) return html`<p>Nobody has a score in this window yet.</p>`;
+  if (!entries.length) return html`<p>No scores in this window yet.</p>`;
   return html`<div class="wide"><table>
     <thead><tr>
       <th scope="col">rank</th><th scope="col">player</th><th scope="col">score</th>
@@ -194,13 +194,13 @@ function Final({ board, window }) {
   const agreed = Array.isArray(agents) ? agents.join(", ") : plural(agents, "agent");
   return html`<article>
     <h2>Final standings of ${plural(total, "player")}</h2>
-    <p>Certified by ${agreed}: the same list in every region, and it does not change any more.
-      ${late > 0 && ` ${plural(late, "score")} changed after it.`}</p>
+    <p>Certified by ${agreed}. These standings are frozen and identical in every region.
+      ${late > 0 && ` ${plural(late, "score")} changed after certification.`}</p>
     <${Ranks} entries=${entries} />
-    <button aria-busy=${download.busy} onClick=${() => download.run()}>Download all, signed</button>
+    <button aria-busy=${download.busy} onClick=${() => download.run()}>Download export</button>
     <${ProblemBox} problem=${download.problem ?? problem} />
     <details>
-      <summary>Check the signature</summary>
+      <summary>Verify the signature</summary>
       <pre><code>tallyring final verify ${file} --key ${keys[0].public_key}</code></pre>
       <p>Hash: <code>${hash}</code></p>
     </details>

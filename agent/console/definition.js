@@ -39,7 +39,7 @@ export function DefinitionForm({ board, tag, changed }) {
         ? html`<${Choices} fields=${fields} fixed=${board && !reset} change=${change} />`
         : html`<p role="alert">The definition is not valid JSON.</p>`}
       <details>
-        <summary>All fields, as the API takes them</summary>
+        <summary>Edit as JSON</summary>
         <label>Definition
           <textarea rows="14" spellcheck="false" value=${text}
             onInput=${(event) => setText(event.target.value)} />
@@ -48,7 +48,7 @@ export function DefinitionForm({ board, tag, changed }) {
       ${board && html`<label>
         <input type="checkbox" role="switch" checked=${reset}
           onInput=${(event) => setReset(event.target.checked)} />
-        Reset: begin anew, without any scores</label>`}
+        Reset: clear all scores</label>`}
       <button disabled=${!fields} aria-busy=${look.busy}>Preview</button>
     </form>
     <${ProblemBox} problem=${look.problem ?? save.problem} />
@@ -79,17 +79,17 @@ function Choices({ fields, fixed, change }) {
   });
   return html`
     <div class="fields">
-      <${Choice} label="The board" value=${rule} options=${RULES} disabled=${fixed}
+      <${Choice} label="Scoring rule" value=${rule} options=${RULES} disabled=${fixed}
         choose=${(value) => change({ rule: value, ties: undefined })} />
-      <${Choice} label="Best is" value=${order} disabled=${fixed}
+      <${Choice} label="Rank first" value=${order} disabled=${fixed}
         options=${{ high: "the highest score", low: "the lowest score" }}
         choose=${(value) => change({ order: value })} />
-      <${Choice} label="When scores are equal" value=${ties ?? ""}
-        options=${{ "": "as usual for such a board", ...TIES }}
+      <${Choice} label="Tie-breaking" value=${ties ?? ""}
+        options=${{ "": "default for this rule", ...TIES }}
         choose=${(value) => change({ ties: value || undefined })} />
     </div>
     <fieldset>
-      <legend>Count separately for each</legend>
+      <legend>Time windows</legend>
       ${WINDOWS.map((name) => html`<label key=${name}>
         <input type="checkbox" checked=${counts(name)} onInput=${() => toggle(name)} />
         ${name === "all" ? "all time" : name}</label>`)}
@@ -107,10 +107,10 @@ function Choice({ label, value, options, disabled, choose }) {
 
 function Preview({ preview, reset, save }) {
   const { board, changes = [], changed, created } = preview;
-  let [what, button] = [`These fields of ${board} change in every region:`, "Change"];
-  if (created) [what, button] = [`${board} will be a new board, in every region.`, "Define"];
+  let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
+  if (created) [what, button] = [`${board} will be created in every region.`, "Define"];
   if (reset) {
-    what = `All scores of ${board} go from the ranks, in every region. This can't be undone.`;
+    what = `All scores on ${board} will be cleared in every region. This cannot be undone.`;
     button = "Reset";
   }
   if (!changed) return html`<article role="status">Nothing would change.</article>`;

@@ -1,4 +1,4 @@
-// The last hour of this agent, as graphs.
+// Agent metrics for the last hour, as graphs.
 import { get, usePolled } from "./api.js";
 import { html, useEffect, useRef, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
@@ -18,26 +18,26 @@ const GRAPHS = [
     lines: { requests: "reads_per_s" },
   },
   {
-    title: "Time to answer",
-    of: "99 of 100 requests were answered within",
+    title: "Latency",
+    of: "99th percentile",
     show: (ms) => `${number(ms < 10 ? ms : Math.round(ms))} ms`,
     lines: { writes: "write_ms", reads: "read_ms" },
   },
   {
     title: "Lag",
-    of: "how old what is shown may be",
+    of: "maximum data staleness",
     show: span,
     lines: { "other regions": "lag_ms", ranks: "ranks_lag_ms" },
   },
-  { title: "Memory", of: "of the agent's process", show: bytes, lines: { agent: "memory_bytes" } },
+  { title: "Memory", of: "agent process", show: bytes, lines: { agent: "memory_bytes" } },
 ];
 
 export function Graphs() {
   const { data: history, problem } = usePolled(() => get("v1/history"), EVERY_MS);
   return html`
-    <h1>The last hour of this agent</h1>
+    <h1>Agent metrics for the last hour</h1>
     <${ProblemBox} problem=${problem} />
-    ${history?.at.length === 0 && html`<p>The first numbers come ten seconds after its start.</p>`}
+    ${history?.at.length === 0 && html`<p>Samples appear ten seconds after startup.</p>`}
     ${history?.at.length > 0 && html`<div class="graphs">${GRAPHS.map((graph) => html`
       <${Graph} key=${graph.title} ...${graph} history=${history} />`)}</div>`}`;
 }

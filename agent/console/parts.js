@@ -27,9 +27,9 @@ export function ForGood({ button, look, change }) {
   const changing = useChange(change);
   return html`
     <button class="quiet" aria-busy=${looking.busy} onClick=${() => looking.run()}>
-      What is lost?</button>
+      Preview data loss</button>
     ${losses && html`<article class="problem" role="status">
-      <strong>In every region, and for good:</strong>
+      <strong>Permanently lost in every region:</strong>
       <ul>${losses.map((loss) => html`<li key=${loss}>${loss}</li>`)}</ul>
       <button class="danger" aria-busy=${changing.busy} onClick=${() => changing.run()}>
         ${button}</button>

@@ -34,15 +34,15 @@ function Banned() {
       <ul>${data.bans.map((ban) => html`<li key=${`${ban.member} ${ban.board}`}>
         <${PlayerLink} name=${ban.member} />: <${BanWords} ...${ban} /></li>`)}
       </ul>
-      ${!data.bans.length && html`<p>Nobody is banned.</p>`}
-      ${data.next && html`<p>There are more: <code>tallyring bans</code> lists all.</p>`}
+      ${!data.bans.length && html`<p>No active bans.</p>`}
+      ${data.next && html`<p>List truncated. Use <code>tallyring bans</code> to see more.</p>`}
     </article>`;
 }
 
 function BanWords({ board, until, reason, by, at }) {
   return html`hidden on ${board ?? "all boards"}${" "}
-    ${until ? html`until <${Time} at=${until} />` : "until it is lifted"}
-    ${reason && html`, because: “<bdi>${reason}</bdi>”`}
+    ${until ? html`until <${Time} at=${until} />` : "indefinitely"}
+    ${reason && html`, reason: “<bdi>${reason}</bdi>”`}
     <small> (${by}, <${Time} at=${at} />)</small>`;
 }
 
@@ -106,11 +106,11 @@ function Profile({ name, isAdmin, boardsOf }) {
     ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title="Erase this player">
       <${Erasure} name=${name} /><//>`}
     <p>${ranked.length
-      ? `Has a rank on ${plural(ranked.length, "board")}. Open one to see why.`
-      : "Has no rank on any board."}</p>
+      ? `Ranked on ${plural(ranked.length, "board")}. Open a board for details.`
+      : "Not ranked on any board."}</p>
     ${ranked.map(row)}
     ${others.length > 0 && html`
-      <${Card} key="others" title=${`No rank on ${plural(others.length, "board")}`}>
+      <${Card} key="others" title=${`Not ranked on ${plural(others.length, "board")}`}>
         ${others.slice(0, OTHERS_MAX).map(row)}
       <//>`}
     ${bans.history.length > 0 && html`<${History} history=${bans.history} />`}`;
@@ -138,26 +138,26 @@ function BanForm({ name, boards, everywhere, change }) {
     ban.run(event.target);
   };
   return html`
-    <p>A banned player is hidden in every region. The scores are kept, and are back when the ban is
-      lifted or over.</p>
+    <p>A banned player is hidden in every region. Scores are kept and reappear when the ban is
+      lifted or expires.</p>
     <form onSubmit=${submit}>
       <div class="fields">
-        <label>On
+        <label>Board
           <select name="board">
             ${everywhere && html`<option value="">all boards</option>`}
             ${boards.map(({ board }) => html`<option key=${board}>${board}</option>`)}
           </select>
         </label>
-        <label>For
+        <label>Duration
           <select name="days">
-            <option value="0">as long as it is not lifted</option>
+            <option value="0">until lifted</option>
             <option value="1">1 day</option>
             <option value="7">7 days</option>
             <option value="30">30 days</option>
           </select>
         </label>
       </div>
-      <label>Reason, for other operators <input name="reason" maxlength="500" required /></label>
+      <label>Reason (shown to operators) <input name="reason" maxlength="500" required /></label>
       <button class="danger" aria-busy=${ban.busy}>Ban <bdi>${name}</bdi></button>
     </form>
     <${ProblemBox} problem=${ban.problem} />`;
@@ -169,16 +169,16 @@ function Erasure({ name }) {
     const { cells } = await (await call("DELETE", `${path}?dry_run=true`)).json();
     const boards = Object.keys(cells).filter((board) => !board.startsWith("~"));
     return [
-      ...boards.map((board) => `everything under this name on ${board}`),
-      "its bans, with their history",
-      "the name itself: nobody can use it again",
+      ...boards.map((board) => `all of this player's data on ${board}`),
+      "bans and ban history",
+      "the name, which cannot be reused",
     ];
   };
   const erase = async () => {
     await call("DELETE", path);
     location.hash = "#/player";
   };
-  return html`<p>For a player who asks for it, by privacy law. To hide a cheater, ban it.</p>
+  return html`<p>Use erasure for privacy requests. To hide a cheater, use a ban instead.</p>
     <${ForGood} button=${html`Erase <bdi>${name}</bdi>`} look=${look} change=${erase} />`;
 }
 
@@ -186,7 +186,7 @@ function History({ history }) {
   return html`<article>
     <h2>History</h2>
     <ul>${history.map(({ board, at, banned, by, reason }) => html`<li key=${`${board} ${at}`}>
-      <${Time} at=${at} />: ${banned ? "banned on" : "shown again on"}${" "}
+      <${Time} at=${at} />: ${banned ? "banned on" : "unbanned on"}${" "}
       ${board ?? "all boards"} by ${by}${reason && html`: “<bdi>${reason}</bdi>”`}</li>`)}
     </ul>
   </article>`;
@@ -235,23 +235,23 @@ function Results({ board, name, change }) {
     <${ProblemBox} problem=${retraction.problem ?? problem} />
     <div class="wide"><table>
       <thead><tr>
-        <th scope="col">result</th><th scope="col">score</th><th scope="col">when</th><td></td>
+        <th scope="col">result</th><th scope="col">score</th><th scope="col">time</th><td></td>
       </tr></thead>
       <tbody>${data.results.map(({ key, score, at, retracted }) => html`<tr key=${key}>
         <th scope="row"><bdi>${key}</bdi></th>
         <td>${number(score)}</td>
         <td><${Time} at=${at} /></td>
-        <td>${retracted && "taken back"}
+        <td>${retracted && "retracted"}
           ${!retracted && change && html`<${TakeBack} take=${() => retraction.run(key)} />`}</td>
       </tr>`)}</tbody>
     </table></div>
-    ${data.next && html`<p>There are more: <code>tallyring results</code> lists all.</p>`}`;
+    ${data.next && html`<p>List truncated. Use <code>tallyring results</code> to see more.</p>`}`;
 }
 
 // Asks once more, as nobody can undo it.
 function TakeBack({ take }) {
   const [asked, ask] = useState(false);
   return asked
-    ? html`<button class="danger" onClick=${take}>For good, in every region</button>`
-    : html`<button class="quiet" onClick=${() => ask(true)}>Take back</button>`;
+    ? html`<button class="danger" onClick=${take}>Retract permanently</button>`
+    : html`<button class="quiet" onClick=${() => ask(true)}>Retract</button>`;
 }

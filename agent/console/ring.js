@@ -24,13 +24,13 @@ export function Ring() {
     <${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />
     <${Agents} agents=${ring.members.filter((member) => member.status !== "removed")} />
     ${notes.length > 0 && html`<article>
-      <h2>Good to know</h2>
+      <h2>Notices</h2>
       <ul>${notes.map((note) => html`<li key=${note}>${note}</li>`)}</ul>
     </article>`}`;
 }
 
 function Verdict({ sentence, good, seenFrom, problem, loadedAt }) {
-  const advice = good ? "Nothing to do." : "What is wrong, and what to do, stands below.";
+  const advice = good ? "No action needed." : "See the problems and suggested fixes below.";
   const isGood = good && !problem;
   return html`<section class=${`verdict ${isGood ? "good" : "bad"}`} aria-live="polite">
     <span class="sign" aria-hidden="true">${isGood ? "✓" : "!"}</span>
@@ -38,8 +38,8 @@ function Verdict({ sentence, good, seenFrom, problem, loadedAt }) {
       <h1>${problem ? problem.message : sentence}</h1>
       ${problem
         ? html`<p>${problem.hint}</p>
-            <p>Before, at <${Time} at=${new Date(loadedAt).toISOString()} />: ${sentence}</p>`
-        : html`<p>${advice} Seen from agent ${seenFrom}.</p>`}
+            <p>Last known state, at <${Time} at=${new Date(loadedAt).toISOString()} />: ${sentence}</p>`
+        : html`<p>${advice} Reported by agent ${seenFrom}.</p>`}
     </div>
   </section>`;
 }
@@ -49,10 +49,10 @@ function Regions({ links }) {
   const regions = [...new Set(links.map((link) => link.region))];
   const fits = regions.length <= MAP_REGIONS_MAX;
   return html`<article>
-    <h2>How far regions are behind each other</h2>
+    <h2>Replication lag between regions</h2>
     ${fits && html`<${RegionMap} regions=${regions} links=${links} />`}
     <details open=${!fits}>
-      <summary>As a table</summary>
+      <summary>Show as table</summary>
       <div class="wide"><table>
         <thead><tr>
           <th scope="col">region</th>
@@ -115,7 +115,7 @@ function Pill({ kind, place, text }) {
   </g>`;
 }
 
-const CONTACT = { ok: "✓ answers", suspect: "! silent", down: "! down" };
+const CONTACT = { ok: "✓ reachable", suspect: "! suspect", down: "! down" };
 
 function Agents({ agents }) {
   const stateOf = ({ status, contact }) => {
@@ -127,7 +127,7 @@ function Agents({ agents }) {
     <div class="wide"><table>
       <thead><tr>
         <th scope="col">agent</th><th scope="col">region</th><th scope="col">state</th>
-        <th scope="col">behind</th><th scope="col">version</th>
+        <th scope="col">lag</th><th scope="col">version</th>
       </tr></thead>
       <tbody>${agents.map((agent) => html`<tr key=${agent.name}>
         <th scope="row">${agent.name}</th>

@@ -41,16 +41,16 @@ function scoreWords({ rule, parts, sums, keys }) {
   }
   if (ADD_UP.includes(rule) && regions.size) {
     const amounts = [...regions].map(([region, sum]) => `${region ?? "unknown"} ${number(sum)}`);
-    sentences.push(`Written by region: ${amounts.join(", ")}.`);
+    sentences.push(`Score by region: ${amounts.join(", ")}.`);
   }
-  if (sums["taken away"]) sentences.push(`Taken away again: ${number(-sums["taken away"])}.`);
+  if (sums["taken away"]) sentences.push(`Subtracted: ${number(-sums["taken away"])}.`);
   const twice = keys.filter((key) => key.taken_out).length;
-  if (twice) sentences.push(`${plural(twice, "result")} reached two regions, and counted once.`);
+  if (twice) sentences.push(`${plural(twice, "result")} reached two regions and counted once.`);
   return sentences;
 }
 
 function redisWords({ settling, problem, agrees }) {
-  if (problem) return [`Ranks can't be read now: ${problem}.`];
-  if (settling) return ["A change is on its way to the ranks."];
-  return agrees ? [] : ["Redis has another score: the agent corrects it shortly."];
+  if (problem) return [`Ranks are unavailable: ${problem}.`];
+  if (settling) return ["A rank update is pending."];
+  return agrees ? [] : ["Redis has a different score; the agent will repair it."];
 }

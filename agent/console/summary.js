@@ -15,10 +15,10 @@ export function summaryOf(ring) {
   const regions = new Set(active.map((member) => member.region));
   const problems = problemsOf(ring, active);
   const many = plural(regions.size, "region");
-  let sentence = `${many}, all in step`;
+  let sentence = `${many}, all in sync`;
   if (regions.size === 1) sentence = many;
   const silent = active.filter((member) => member.contact && member.contact.state !== "ok");
-  if (silent.length) sentence = `${many}, but ${names(silent)} can't be reached`;
+  if (silent.length) sentence = `${many}, but ${names(silent)} cannot be reached`;
   else if (ring.matrix.some(isBehind)) sentence = `${many}, catching up`;
   return { sentence: `${sentence}; ${ranksWords(ring.ranks)}.`, problems };
 }
@@ -26,24 +26,24 @@ export function summaryOf(ring) {
 function ranksWords({ state, lag_ms: lag, filled, to_fill: all }) {
   if (state === "following")
     return lag === null ? "ranks are up to date" : `ranks ${span(lag)} old`;
-  if (state === "waiting") return "ranks are kept by another agent of this region";
-  if (state === "down" || state === "refused") return "ranks can't be read here";
+  if (state === "waiting") return "ranks are maintained by another agent in this region";
+  if (state === "down" || state === "refused") return "ranks are unavailable here";
   return all
-    ? `ranks are being filled, ${Math.floor((100 * filled) / all)} %`
-    : "ranks are being filled";
+    ? `ranks are being rebuilt, ${Math.floor((100 * filled) / all)} %`
+    : "ranks are being rebuilt";
 }
 
 function problemsOf(ring, active) {
   const problems = ring.alarms.map((text) => ({ title: text }));
   for (const [cause, detail] of Object.entries(ring.refuses)) {
     if (!ring.alarms.some((text) => text.includes(detail))) {
-      problems.push({ title: `Writes are refused here (${cause}): ${detail}` });
+      problems.push({ title: `Writes are rejected here (${cause}): ${detail}` });
     }
   }
   if (active.length === 1 && ring.identity.unread.length) {
     problems.push({
-      title: `${ring.agent} is alone, and waits for its seeds: ${ring.identity.unread.join(", ")}.`,
-      advice: "Start them, or correct ring.seeds or ring.secret: they then join by themselves.",
+      title: `${ring.agent} is waiting for its seeds: ${ring.identity.unread.join(", ")}.`,
+      advice: "Start the seeds, or correct ring.seeds or the ring secret.",
     });
   }
   for (const { name, region, contact, url } of active) {
@@ -55,16 +55,16 @@ function problemsOf(ring, active) {
       : "since this agent started";
     const hasOtherSecret = contact.last_error_code === "unauthorized";
     problems.push({
-      title: `${name}${name === region ? "" : ` in ${region}`} has not answered ${since}.`,
+      title: `${name}${name === region ? "" : ` in ${region}`} has not responded ${since}.`,
       advice: hasOtherSecret
-        ? `It has another secret than ${ring.agent}: give both the same ring.secret.`
-        : "Each region takes writes by itself, and they catch up when they meet." +
-          ` Look whether the process of ${name} runs, and whether ${url} can be reached from here.`,
+        ? `Its secret differs from that of ${ring.agent}. Install the same ring.secret on both.`
+        : "Regions accept writes independently and catch up after reconnecting." +
+          ` Check that agent "${name}" is running and that ${url} is reachable.`,
       detail: contact.last_error,
     });
   }
   if (ring.finals.trouble) {
-    problems.push({ title: "Final standings can't be certified.", detail: ring.finals.trouble });
+    problems.push({ title: "Final standings cannot be certified.", detail: ring.finals.trouble });
   }
   return problems;
 }
@@ -77,18 +77,18 @@ export function notesOf(ring) {
   if (identity.burnt) notes.push(`The next write begins a new identity: ${identity.burnt}.`);
   if (!identity.complete) {
     notes.push(
-      `This agent still reads what ${identity.unread.join(", ")} knows of its own writes.`,
+      `This agent is still catching up with ${identity.unread.join(", ")}.`,
     );
   }
   for (const [name, count] of Object.entries(finals.waiting)) {
-    notes.push(`${plural(count, "closed window")} can't be certified until ${name} has caught up.`);
+    notes.push(`${plural(count, "closed window")} cannot be certified until ${name} catches up.`);
   }
   for (const link of matrix.filter((its) => its.region !== its.of && isBehind(its))) {
-    notes.push(`${link.region} is behind what ${link.of} wrote: ${span(lagOf(link))}.`);
+    notes.push(`${link.region} lag behind ${link.of}: ${span(lagOf(link))}.`);
   }
-  if (leaving) notes.push(`This agent leaves the ring (${leaving.phase}).`);
+  if (leaving) notes.push(`This agent is leaving the ring (${leaving.phase}).`);
   for (const { name, rows_left: rows } of joining) {
-    notes.push(`${name} joins the ring: ${plural(rows, "cell")} to go.`);
+    notes.push(`${name} is joining the ring: ${plural(rows, "cell")} remaining.`);
   }
   const versions = new Set(
     members.filter((its) => its.status === "active").map((its) => its.version),

@@ -48,18 +48,18 @@ export const RULES = {
   mean: "shows the average of all entries, in thousandths",
   best: "keeps the best score",
   latest: "keeps the newest score",
-  distinct: "counts who likes it now",
-  unique: "estimates how many different visitors there were",
-  trend: "shows what is busy",
+  distinct: "counts distinct actors, such as likes",
+  unique: "estimates unique visitors",
+  trend: "ranks by recent activity",
 };
 export const TIES = {
-  first: "who reached a score first is ahead",
-  last: "who reached a score last is ahead",
+  first: "the earlier score wins ties",
+  last: "the later score wins ties",
   shared: "equal scores share a rank",
-  member: "equal scores go by name",
+  member: "ties are ordered by name",
 };
 
 export function definitionWords({ rule, order, ties }) {
-  const best = order === "low" ? "the lowest is best" : "the highest is best";
+  const best = order === "low" ? "lower is better" : "higher is better";
   return `This board ${RULES[rule]}; ${best}, and ${TIES[ties]}.`;
 }

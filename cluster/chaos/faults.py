@@ -139,7 +139,7 @@ class Injector:
     async def _stop(self, step: Step) -> bool:
         code = await self._ring.stop(step.agent)
         if code != 0:
-            self.problems.append(f"after {step}: SIGTERM ended it with exit code {code}")
+            self.problems.append(f"after {step}: the agent exited on SIGTERM with code {code}")
         await asyncio.sleep(step.seconds)
         await self._ring.start(step.agent)
         return True
@@ -249,7 +249,7 @@ class Injector:
         finally:
             self._ring.limit_files(step.agent, None)
             if agent.process is not None and agent.process.returncode is not None:
-                self.problems.append(f"after {step}: it ended\n{agent.end_of_log}")
+                self.problems.append(f"after {step}: the agent exited\n{agent.end_of_log}")
                 agent.process = None
 
     async def _flush(self, step: Step) -> bool:

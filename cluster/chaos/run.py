@@ -148,10 +148,10 @@ async def run(
         await ring.define(spec for spec in BOARDS.values() if spec.name != COUNTERS)
         injector = Injector(ring, servers, report.ledger, ring.folder.with_name("copies"))
         watched.now = injector.now
-        watched.began_s, watched.phase = time.monotonic(), "writing and breaking"
+        watched.began_s, watched.phase = time.monotonic(), "injecting faults"
         await _strike(options, ring, injector, report, say)
         watched.phase = "healing"
-        say("all faults have ended; waiting until the regions are equal")
+        say("all faults have ended; waiting for the regions to converge")
         report.struck, report.idle = injector.struck, injector.idle
         report.problems += injector.problems
         await _revive(ring, report)
@@ -212,7 +212,8 @@ async def _revive(ring: LocalRing, report: Report) -> None:
     for name, agent in ring.agents.items():
         if agent.process is not None and agent.process.returncode is not None:
             report.problems.append(
-                f"{name} ended by itself with code {agent.process.returncode}\n{agent.end_of_log}"
+                f"{name} exited unexpectedly with code"
+                f" {agent.process.returncode}\n{agent.end_of_log}"
             )
             agent.process = None
         if agent.process is None:
@@ -246,12 +247,12 @@ async def _judge(ring: LocalRing, report: Report) -> None:
                 why = f"{type(error).__name__}: {error}"
             await asyncio.sleep(POLL_S)
         if report.converged_s is None:
-            report.problems.append(f"the regions did not become equal in {CONVERGE_S:.0f} s: {why}")
+            report.problems.append(f"the regions did not converge in {CONVERGE_S:.0f} s: {why}")
             judged, values = await _what_is_shown(session, agents)
         for agent in agents:
             report.alarms |= await _alarms(session, agent)
     if not values:
-        report.problems.append("no region shows all boards: totals were not judged")
+        report.problems.append("no region shows all boards: totals were not verified")
         return
     cells = await asyncio.to_thread(disks.cells_of, judged, BOARDS)
     incs = {await asyncio.to_thread(disks.incarnation_on, agent) for agent in agents}

@@ -100,7 +100,7 @@ async def _read(
     async with Redis.from_url(region.redis_url) as redis:
         rows = await read_sorted_sets(redis, region.keys(f"{spec.name}:all"), low=spec.low)
     redis_verdict = Verdict()
-    where = f"{region.name} redis {spec.name} beside its api"
+    where = f"{region.name} redis {spec.name} compared with its API"
     compare_board(where, seen, from_redis(spec, rows), redis_verdict)
     verdict.add(redis_verdict, UNIQUES if spec.rule == "unique" else LIKES)
     return seen
@@ -144,9 +144,9 @@ def _compare_estimates(
         if list(board) != ranked(spec, [(place.member, place.score, 0) for place in board]):
             verdict.differ(f"{where}: is not in the order of its scores")
         for member in shown.keys() ^ truth.keys():
-            verdict.differ(f"{where}: {member!r} is there, or expected, without the other")
+            verdict.differ(f"{where}: {member!r} is missing or unexpected")
         for member, actors in truth.items():
             if member in shown and not estimates.take(member, len(actors), shown[member]):
                 verdict.differ(
-                    f"{where}: {member!r} has {shown[member]}, and {len(actors)} were there"
+                    f"{where}: {member!r} has {shown[member]}, expected about {len(actors)}"
                 )

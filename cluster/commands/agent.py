@@ -12,7 +12,7 @@ from cluster.commands.terminal import config_option, file_errors
 @click.command(epilog="Example: tallyring agent --config eu.toml")
 @config_option
 def agent(config_file: Path) -> None:
-    """Run the agent, or one for each shard, until SIGTERM or Ctrl-C."""
+    """Run the agent, with one process per shard, until SIGTERM or Ctrl-C."""
     from agent.config import load
 
     with file_errors():

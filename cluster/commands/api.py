@@ -25,13 +25,12 @@ IN_OTHER_WORDS = {  # what hints of the API say -> what an operator types; --jso
     "window=": "--window ",
     "force removes it": "--force removes it",
     "as_of in GET /v1/ring": "'tallyring ring status'",
-    "GET /v1/ring names it under `ranks`": "'tallyring ring status' names it",
     "GET /v1/ring": "'tallyring ring status'",
     "GET /v1/audit": "'tallyring audit'",
     "POST .../certify": "'tallyring certify'",
 }
 HANGS = (
-    "it hangs, or its machine is overloaded: look at its process, and restart it if it does not"
+    "the agent is unresponsive or overloaded; check its process and restart it if it does not"
     " recover"
 )
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -74,7 +73,9 @@ class Api:
         with self._request(method, path, body, query or {}) as response, self._reading(method):
             answer = json.loads(response.read())
         if not isinstance(answer, dict):
-            raise CommandError(f"{self.url} did not answer like an agent: is another server there?")
+            raise CommandError(
+                f"unexpected response from {self.url}; check that it is a Tallyring agent"
+            )
         if response.status >= 400:
             raise _problem(response.status, answer)
         return answer
@@ -157,7 +158,9 @@ class Api:
         if 300 <= response.status < 400:  # not followed: the token is for this address only
             response.close()
             moved = response.headers["Location"]
-            raise CommandError(f"{self.url} sends callers to {moved}", "name that one with --url")
+            raise CommandError(
+                f"{self.url} redirects to {moved}", "pass the new address with --url"
+            )
         return response
 
     def _connected(self) -> tuple[HTTPConnection, str]:
@@ -174,8 +177,8 @@ class Api:
         except (OSError, UnicodeError) as error:  # the latter for a host that can't be a name
             reason = getattr(error, "strerror", None) or error
             raise NoAgentError(
-                f"no agent answers at {self.url}: {reason}",
-                "start one with 'tallyring agent --config FILE', or name it with --url or"
+                f"cannot connect to {self.url}: {reason}",
+                "start an agent with 'tallyring agent --config FILE', or set --url or"
                 " TALLYRING_URL",
             ) from None
         return connection, prefix
@@ -183,15 +186,15 @@ class Api:
     @contextmanager
     def _reading(self, method: str = "GET") -> Iterator[None]:
         """Turn errors of a connection into a CommandError; of a change, it may have been made."""
-        doubt = "" if method == "GET" else ", and may have done it nevertheless"
+        doubt = "" if method == "GET" else " (the request may have been applied)"
         try:
             yield
         except TimeoutError:
             raise CommandError(
-                f"{self.url} did not answer within {self.silence_s:.0f} s{doubt}", HANGS
+                f"{self.url} did not respond within {self.silence_s:.0f} s{doubt}", HANGS
             ) from None
         except (OSError, HTTPException, ValueError) as error:
-            raise CommandError(f"{self.url} did not answer like an agent{doubt}: {error}") from None
+            raise CommandError(f"unexpected response from {self.url}{doubt}: {error}") from None
 
     def _check(self, response: HTTPResponse) -> None:
         """Raise the problem that an agent sent instead of a stream."""
@@ -242,9 +245,9 @@ def _clean_token(token: str) -> str:
 def _problem(status: int, answer: dict[str, Any]) -> CommandError:
     """Turn a problem document into a CommandError."""
     code, detail = answer.get("code", ""), answer.get("detail", "")
-    message = f"{detail} ({code}, {status})" if code else f"the agent answered {status}"
+    message = f"{detail} ({code}, {status})" if code else f"the agent returned HTTP {status}"
     if answer.get("definite") is False:
-        message += "; it may have been stored nevertheless"
+        message += "; the request may have been applied"
     hint = str(answer.get("hint") or "")
     if code == "unknown_route":
         hint = "check --url; if the agent is older than this command, upgrade the agent"
@@ -254,7 +257,10 @@ def _problem(status: int, answer: dict[str, Any]) -> CommandError:
 
 
 token_option = click.option(
-    "--token", envvar="TALLYRING_TOKEN", show_envvar=True, help="Token, if the agent needs one."
+    "--token",
+    envvar="TALLYRING_TOKEN",
+    show_envvar=True,
+    help="API token, if the agent requires one.",
 )
 
 
@@ -273,7 +279,7 @@ def api_options(command: Command) -> Command:
         show_envvar=True,
         default=DEFAULT_URL,
         show_default=True,
-        help="An agent's URL.",
+        help="Agent URL.",
     )
     decorated: Any = url_option(token_option(json_option(wrapped)))
     return decorated  # type: ignore[no-any-return]  # the command, with options

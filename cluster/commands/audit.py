@@ -28,27 +28,25 @@ SHOWN_MAX = 1_000
 
 @click.command(epilog="Example: tallyring audit --repair")
 @click.option("--repair", is_flag=True, help="Repair the differences.")
-@click.option(
-    "--board", "boards", multiple=True, help="Only differences of this board (more than once)."
-)
+@click.option("--board", "boards", multiple=True, help="Report only this board; can be repeated.")
 @click.option(
     "--limit",
     default=100,
     show_default=True,
     type=click.IntRange(0, SHOWN_MAX),
-    help="How many differences to list; all are counted.",
+    help="Maximum differences to list; all are counted.",
 )
 @click.option(
     "--background",
     is_flag=True,
-    help="Start none: show what the continuous check of Redis has found.",
+    help="Show the results of the background Redis check instead of starting an audit.",
 )
 @api_options
 def audit(api: Api, repair: bool, boards: tuple[str, ...], limit: int, background: bool) -> None:
-    """Compare an agent's data with that of its peers, and with Redis.
+    """Compare an agent's data with its peers and Redis.
 
-    The exit code is 0 if nothing differs or everything was repaired, 1 if something differs, and 2
-    if something could not be compared. Windows that are skipped on purpose do not count.
+    Exits with 0 if no differences remain, 1 if differences remain, and 2 if the comparison was
+    incomplete. Intentionally skipped windows do not affect the exit code.
     """
     if background:
         background_check = api.get("/v1/audit")["background"]
@@ -74,9 +72,7 @@ def _run(api: Api, wish: dict[str, Any]) -> dict[str, Any]:
         while True:
             answer = api.get("/v1/audit")
             if answer["began_at"] != began:
-                raise CommandError(
-                    "the agent was restarted, and the audit ended with it", "run it again"
-                )
+                raise CommandError("the audit was interrupted by an agent restart", "run it again")
             report(answer["step"] or "-", round(100 * answer["progress"]), 100)
             if answer["state"] != "running":
                 return answer
@@ -102,12 +98,12 @@ def _differences(answer: dict[str, Any]) -> Table | str:
     if not answer["differences"]:
         if answer["found"]:
             return "no differences are listed"
-        return "no differences in what was compared" if _not_compared(answer) else "no differences"
-    made = Table("what", "board", "member", "cell", "repaired", "")
+        return "no differences in the data compared" if _not_compared(answer) else "no differences"
+    made = Table("kind", "board", "member", "cell", "repaired", "")
     for each in answer["differences"]:
-        values = [f"here: {safe(each['here'])}"]
+        values = [f"local: {safe(each['here'])}"]
         if each["other"] or each["there"] != "nothing":
-            values.append(f"{each['other'] or 'right'}: {safe(each['there'])}")
+            values.append(f"{each['other'] or 'expected'}: {safe(each['there'])}")
         if each["note"]:
             values.append(safe(each["note"]))
         mended = "yes" if each["mended"] else "no"
@@ -119,14 +115,14 @@ def _differences(answer: dict[str, Any]) -> Table | str:
 def _background(check: dict[str, Any]) -> str:
     round_at, scan_at = check["round_ended_at"] or "-", check["scan_ended_at"] or "-"
     ended = (
-        f"{plural(check['rounds'], 'round')}, the last at {round_at};"
-        f" all members: {plural(check['scans'], 'time')}, the last at {scan_at}"
+        f"{plural(check['rounds'], 'round')}, last at {round_at}; full scan:"
+        f" {plural(check['scans'], 'time')}, last at {scan_at}"
     )
     compared = (
         f"compared {plural(check['members'], 'member')} of {plural(check['windows'], 'window')}:"
-        f" {plural(check['differences'], 'difference')};"
-        f" rewritten: {plural(check['repaired'], 'member')}, the keys of"
-        f" {plural(check['keys'], 'window')}; refilled: {plural(check['refilled'], 'window')}"
+        f" {plural(check['differences'], 'difference')}; rewritten:"
+        f" {plural(check['repaired'], 'member')}, the keys of {plural(check['keys'], 'window')};"
+        f" rebuilt: {plural(check['refilled'], 'window')}"
     )
     return "\n".join([ended, compared, *map(safe, check["recent"])])
 

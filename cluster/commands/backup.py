@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @click.command(
-    short_help="Copy an agent's data into one file, also while it runs.",
+    short_help="Back up a running or stopped agent.",
     epilog="Example: tallyring backup eu.backup --config eu.toml",
 )
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @json_option
 def backup(file: Path, config_file: Path, force: bool, as_json: bool) -> None:
-    """Copy an agent's data into FILE, also while the agent runs.
+    """Back up a running or stopped agent to FILE.
 
-    The file is one consistent snapshot, compressed and checksummed, without the agent's identity.
-    Of an agent with shards each has a file of its own: FILE.0, FILE.1 and so on.
+    The backup is a consistent, compressed and checksummed snapshot. It excludes the agent's
+    identity. A sharded agent writes one file per shard: FILE.0, FILE.1 and so on.
     """
     from agent.config import load
     from agent.shards import files_of

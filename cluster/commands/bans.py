@@ -23,50 +23,54 @@ def _path(board: str | None, member: str) -> str:
 
 @click.command(epilog='Example: tallyring ban eve --reason "a bot" --until 7d')
 @click.argument("member")
-@_board_option("Hide it from this board only; default: from all.")
-@click.option("--until", help="Its end: 36h, 7d, or RFC 3339. Default: until it is lifted.")
-@click.option("--reason", default="", help="Why, up to 500 characters.")
+@_board_option("Ban on this board only. Default: all boards.")
+@click.option("--until", help="Expiry as a duration (36h, 7d) or an RFC 3339 time. Default: never.")
+@click.option("--reason", default="", help="Reason to record (up to 500 characters).")
 @api_options
 def ban(api: Api, member: str, board: str | None, until: str | None, reason: str) -> None:
-    """Hide MEMBER from all boards, or from one, in every region; or change its ban.
+    """Ban MEMBER in every region, or update an existing ban.
 
-    Its scores still count: once the ban is lifted they are shown again.
+    A banned member is hidden from rankings. Its entries still count and reappear when the ban ends.
     """
     ends = until and end_of(until, lambda: datetime.now(UTC))
     body = {"until": ends, "reason": reason}
     answer = api.send("PUT", _path(board, member), body)
-    api.show(answer, lambda: _line(answer, "is hidden", "was hidden so already") + _unknown(answer))
+    api.show(answer, lambda: _line(answer, "banned", "already banned") + _unknown(answer))
 
 
 @click.command(epilog="Example: tallyring unban eve")
 @click.argument("member")
-@_board_option("Lift the ban on this board; default: the one on all boards.")
-@click.option("--reason", help="Why, up to 500 characters.")
+@_board_option("Lift the ban on this board. Default: the ban on all boards.")
+@click.option("--reason", help="Reason to record (up to 500 characters).")
 @api_options
 def unban(api: Api, member: str, board: str | None, reason: str | None) -> None:
-    """Lift the ban of MEMBER on all boards, or the one on one board.
+    """Lift a ban on MEMBER.
 
-    These are two bans, and the other one stays. The exit code is 1 if the member is still hidden by
-    the ban on all boards.
+    A ban on one board and a ban on all boards are independent. Exits with 1 if a ban on all boards
+    still hides the member.
     """
     answer = api.send("DELETE", _path(board, member), None, {"reason": reason})
     if answer["hidden"]:
         raise CommandError(
             f"{safe(member)}: still hidden by its ban on all boards",
-            f"'tallyring unban {safe(member)}' lifts that one",
+            f"'tallyring unban {safe(member)}' lifts that ban",
             answer,
         )
-    api.show(answer, lambda: _line(answer, "is not hidden any more", "was not banned"))
+    api.show(answer, lambda: _line(answer, "unbanned", "was not banned"))
 
 
 @click.command(epilog="Example: tallyring bans --board trophies")
-@_board_option("Only bans that hide on this board: its own, and those on all boards.")
-@click.option("--member", help="One member's ban, with its history: on --board, else on all.")
-@click.option("--after", help="Continue after this member.")
-@click.option("--limit", default=100, show_default=True, type=click.IntRange(1, 1000))
+@_board_option("List only bans that apply to this board, including bans on all boards.")
+@click.option(
+    "--member", help="Show a member's ban history for --board, or for the ban on all boards."
+)
+@click.option("--after", help="Start the page after this member.")
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
 @api_options
 def bans(api: Api, board: str | None, member: str | None, after: str | None, limit: int) -> None:
-    """List hidden members, with the board, the times and the reason of each ban."""
+    """List active bans with their board, start, expiry and reason."""
     if member is not None:
         answer = api.get(_path(board, member))
         api.show(answer, lambda: _history(answer))
@@ -98,7 +102,7 @@ def _history(answer: dict[str, Any]) -> Table | str:
     if not answer["history"]:
         return f"{name} was never banned on {where}"
     state = "banned" if answer["banned"] else "not banned"
-    made = Table("at", "what", "by", "until", "reason", title=f"{name} is {state} on {where}")
+    made = Table("at", "action", "by", "until", "reason", title=f"{name} is {state} on {where}")
     for change in answer["history"]:
         what = "banned" if change["banned"] else "lifted"
         until = change["until"] or ""
@@ -110,7 +114,7 @@ def _list(answer: dict[str, Any]) -> Table | str:
     more = answer["next"]
     if not answer["bans"] and more is None:
         return "no member is banned"
-    title = None if more is None else f"there may be more: --after '{safe(more)}'"
+    title = None if more is None else f"next page: --after '{safe(more)}'"
     made = Table("member", "board", "since", "by", "until", "reason", title=title)
     for entry in answer["bans"]:
         made.add_row(

@@ -17,7 +17,7 @@ from cluster.commands.terminal import CommandError, Table, end_of, plural, safe
 RULES = ("sum", "mean", "best", "latest", "distinct", "unique", "trend")
 ORDERS = ("high", "low")
 TIES = ("first", "last", "shared", "member")
-DRY_RUN = click.option("--dry-run", is_flag=True, help="Say what would happen, change nothing.")
+DRY_RUN = click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 
 
 @click.group()
@@ -31,24 +31,29 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
     def decorate(command: Command) -> Command:
         for option in (
             click.option(
-                "--min-entries", type=int, help="For 'mean': with fewer entries there is no rank."
+                "--min-entries", type=int, help="For 'mean': minimum entries required for a rank."
             ),
-            click.option("--half-life", help="For 'trend': after this time an entry counts half."),
-            click.option("--key-retention", help="How long keys are remembered, such as 1h."),
-            click.option("--keep-results", is_flag=True, help="Keep results for review."),
-            click.option("--rate", help="Limit of entries a member in seconds, such as 10/60."),
-            click.option("--max", "score_max", type=int, help="Greatest score."),
-            click.option("--min", "score_min", type=int, help="Least score."),
+            click.option("--half-life", help="For 'trend': time for an entry's weight to halve."),
+            click.option("--key-retention", help="Idempotency key retention, for example 1h."),
+            click.option("--keep-results", is_flag=True, help="Store results for review."),
+            click.option(
+                "--rate", help="Per-member rate limit as COUNT/SECONDS, for example 10/60."
+            ),
+            click.option("--max", "score_max", type=int, help="Maximum score."),
+            click.option("--min", "score_min", type=int, help="Minimum score."),
             click.option(
                 "--window",
                 "windows",
                 multiple=True,
-                help="Such as 'day,zone=Europe/Berlin,grace=10m,keep=8d'; can be repeated.",
+                help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d';"
+                " can be repeated.",
             ),
-            click.option("--ties", type=click.Choice(TIES)),
-            click.option("--grow-only", is_flag=True, help="For 'sum': refuse negative adds."),
-            click.option("--order", type=click.Choice(ORDERS)),
-            click.option("--rule", type=click.Choice(RULES), required=required),
+            click.option("--ties", type=click.Choice(TIES), help="Tie-breaking policy."),
+            click.option("--grow-only", is_flag=True, help="For 'sum': reject negative amounts."),
+            click.option("--order", type=click.Choice(ORDERS), help="Which scores rank first."),
+            click.option(
+                "--rule", type=click.Choice(RULES), required=required, help="Scoring rule."
+            ),
         ):
             command = option(command)
         return command
@@ -73,12 +78,12 @@ def _definition(
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
     if (score_min is None) != (score_max is None):
-        raise CommandError("--min and --max go together")
+        raise CommandError("--min and --max must be used together")
     if score_min is not None:
         definition["score"] = {"min": score_min, "max": score_max}
     given = {name: value for name, value in definition.items() if value is not None}
     if given and rule is None:
-        raise CommandError("--rule: missing", f"a definition names its rule: {', '.join(RULES)}")
+        raise CommandError("--rule: missing", f"choose one of: {', '.join(RULES)}")
     return given or None
 
 
@@ -108,7 +113,8 @@ def _rate(text: str) -> dict[str, int]:
     entries, _, seconds = text.partition("/")
     if not entries.isdecimal() or not (seconds or "1").isdecimal():
         raise CommandError(
-            f"--rate: {text!r} is not ENTRIES/SECONDS", "for example 10/60: ten in a minute"
+            f"--rate: {text!r} is not COUNT/SECONDS",
+            "for example, 10/60 allows ten entries per minute",
         )
     return {"per_member": int(entries), "per_s": int(seconds or "1")}
 
@@ -116,7 +122,7 @@ def _rate(text: str) -> dict[str, int]:
 @board.command("list", epilog="Example: tallyring board list")
 @api_options
 def list_boards(api: Api) -> None:
-    """List all boards in use."""
+    """List active boards."""
     boards: list[dict[str, Any]] = []
     while True:
         answer = api.get("/v1/boards", offset=len(boards) or None)
@@ -130,7 +136,7 @@ def list_boards(api: Api) -> None:
 @click.argument("name")
 @api_options
 def show(api: Api, name: str) -> None:
-    """Show the board NAME, and the conflicting definitions that lost."""
+    """Show board NAME and any overruled definitions."""
     answer = api.get(f"/v1/boards/{segment(name)}")
     api.show(answer, lambda: _one(answer))
 
@@ -141,10 +147,10 @@ def show(api: Api, name: str) -> None:
 @DRY_RUN
 @api_options
 def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
-    """Define the board NAME in every region, or change it.
+    """Create board NAME, or replace its definition, in every region.
 
-    Options that are left out get their defaults: order high, the window 'all', and the ties and
-    range of the rule.
+    Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
+    and score range. Omitted windows are removed; use --dry-run to preview.
     """
     definition = _definition(**options)
     before = _windows_of(api, name)
@@ -162,9 +168,10 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @DRY_RUN
 @api_options
 def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
-    """Reset the board NAME in every region, with a new definition if one is given.
+    """Reset board NAME in every region, optionally with a new definition.
 
-    Its present scores are no longer shown. Closed windows that are not certified yet get no final.
+    Existing scores are no longer shown. Closed windows that are not yet certified get no final
+    standings.
     """
     definition = _definition(**options)
     path = f"/v1/boards/{segment(name)}/reset"
@@ -172,7 +179,7 @@ def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
         planned = api.send("POST", path, definition, {"preview": "true"})
         what = (
             "be reset, and its scores would no longer be shown; closed windows that are not"
-            " certified yet would get no final"
+            " certified yet would get no final standings"
         )
         _would(api, name, what, _changes(planned))
         return
@@ -188,7 +195,7 @@ def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @DRY_RUN
 @api_options
 def retire(api: Api, name: str, dry_run: bool) -> None:
-    """Retire the board NAME in every region: it takes no entries and shows no ranks."""
+    """Retire board NAME in every region. It stops accepting entries and serving ranks."""
     if dry_run:
         _would(api, name, "be retired: its keys in every region's Redis would be removed")
         return
@@ -197,15 +204,19 @@ def retire(api: Api, name: str, dry_run: bool) -> None:
 
 
 @board.command(
-    short_help="Show the scores under a definition that lost.",
+    short_help="Show scores under an overruled definition.",
     epilog="Example: tallyring board overruled trophies us",
 )
 @click.argument("name")
 @click.argument("agent")
-@click.option("--window", help="Its name or id. Default: the first one of that definition.")
-@click.option("--generation", type=int, help="Default: the newest one with such scores.")
-@click.option("--after", help="Continue after this member.")
-@click.option("--limit", default=100, show_default=True, type=click.IntRange(1, 1000))
+@click.option("--window", help="Window name or ID. Default: the definition's first window.")
+@click.option(
+    "--generation", type=int, help="Board generation. Default: the latest with overruled scores."
+)
+@click.option("--after", help="Start the page after this member.")
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
 @api_options
 def overruled(
     api: Api,
@@ -216,7 +227,7 @@ def overruled(
     after: str | None,
     limit: int,
 ) -> None:
-    """Show the scores on the board NAME under AGENT's definition, which lost."""
+    """Show the scores written to board NAME under AGENT's overruled definition."""
     path = f"/v1/boards/{segment(name)}/overruled/{segment(agent)}/entries"
     answer = api.get_page(path, after, window=window, generation=generation, limit=limit)
     api.show(answer, lambda: _lost(answer))
@@ -251,7 +262,7 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
         definition = one["definition"]
         rule = definition["rule"]
         rule += ", low" if definition["order"] == "low" else ""
-        rule += ", grows" if definition["grow_only"] else ""
+        rule += ", grow-only" if definition["grow_only"] else ""
         made.add_row(
             one["board"],
             rule,
@@ -276,7 +287,7 @@ def _one(answer: dict[str, Any]) -> Table:
         if name != "windows":
             made.add_row(name, value if isinstance(value, str) else json.dumps(value))
     for name in ("score", "generation", "version", "written_by"):
-        made.add_row(f"in force: {name}" if name == "score" else name, json.dumps(answer[name]))
+        made.add_row(f"effective {name}" if name == "score" else name, json.dumps(answer[name]))
     for defined, now in zip(answer["definition"]["windows"], answer["windows"], strict=True):
         made.add_row(f"window {defined['name']}", _window_text(defined, now))
     for lost in answer["overruled"]:
@@ -298,13 +309,13 @@ def _window_text(defined: dict[str, Any], now: dict[str, Any]) -> str:
         if value and name not in ("name", "certify")
     ]
     if defined.get("certify") is False:
-        settings.append("no finals")
+        settings.append("certification disabled")
     lines = [", ".join(settings)]
-    lines.append(f"open: {now['window']}" if now["window"] else "none is open")
+    lines.append(f"open: {now['window']}" if now["window"] else "no open window")
     if now["next_reset"]:
         lines.append(f"next reset: {now['next_reset']}")
     if now["tick_ms"] is not None:
-        lines.append(f"times in {now['tick_ms']} ms, {now['b']} bits")
+        lines.append(f"tie resolution {now['tick_ms']} ms, {now['b']} bits")
     return "\n".join(lines)
 
 
@@ -325,8 +336,8 @@ def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:
         return ""
     are = "would be" if dry_run else "are" if len(gone) > 1 else "is"
     return (
-        f"\n{', '.join(gone)}: {are} removed, with their ranks. A window that is added again starts"
-        " empty at its next boundary; 'all' and a running season can't be added again"
+        f"\n{', '.join(gone)}: {are} removed, with their ranks. A window that is added again"
+        " starts empty at its next boundary; 'all' and a running season cannot be added again"
     )
 
 
@@ -334,7 +345,7 @@ def _changed(answer: dict[str, Any], dry_run: bool) -> str:
     would = "would be " if dry_run else ""
     created = answer.get("created", (answer["generation"], answer["version"]) == (0, 1))
     done = "created" if created else "changed"
-    what = f"{would}{done}" if answer["changed"] else "as it was: nothing to change"
+    what = f"{would}{done}" if answer["changed"] else "unchanged"
     version = f"generation {answer['generation']}, version {answer['version']}"
     lines = [f"{answer['board']}: {what} ({version})"]
     if dry_run:
@@ -357,7 +368,7 @@ def _changes(answer: dict[str, Any]) -> tuple[str, ...]:
 def _window_changes(before: list[dict[str, Any]], after: list[dict[str, Any]]) -> list[str]:
     """The changes of each window; their order if nothing else changes."""
     was, will = ({window["name"]: window for window in windows} for windows in (before, after))
-    lines = [f"  window {name}: taken away" for name in was if name not in will]
+    lines = [f"  window {name}: removed" for name in was if name not in will]
     for name, window in will.items():
         if name not in was:
             lines.append(f"  window {name}: added")

@@ -50,7 +50,7 @@ def run_chaos(
         raise CommandError(str(error)) from None
     except TimeoutError:
         raise CommandError(
-            "the ring was not ready in time: see the agents' logs (--keep FOLDER)"
+            "timed out waiting for the ring; check the agent logs (--keep FOLDER)"
         ) from None
     except asyncio.CancelledError:
         raise CommandError("stopped by SIGTERM") from None
@@ -69,10 +69,12 @@ def _faults(chosen: str | None) -> tuple[Fault, ...]:
     for name in named:
         if name not in possible:
             raise CommandError(
-                f"--faults: {name!r} is no fault", f"choose from: {', '.join(possible)}"
+                f"--faults: unknown fault {name!r}", f"choose from: {', '.join(possible)}"
             )
     if not named:
-        raise CommandError("--faults: names no fault", f"choose from: {', '.join(possible)}")
+        raise CommandError(
+            "--faults: at least one fault is required", f"choose from: {', '.join(possible)}"
+        )
     return tuple(fault for fault in possible if fault in named)
 
 
@@ -127,8 +129,8 @@ def show(report: Report, console: Console) -> None:
     counts = ledger.counts
     made.add_row(
         "writes",
-        f"{counts[Outcome.OK]:,} acknowledged, {counts[Outcome.REFUSED]:,} refused,"
-        f" {counts[Outcome.INDEFINITE]:,} in doubt",
+        f"{counts[Outcome.OK]:,} acknowledged, {counts[Outcome.REFUSED]:,} rejected,"
+        f" {counts[Outcome.INDEFINITE]:,} indeterminate",
     )
     made.add_row(
         "checked",
@@ -141,21 +143,21 @@ def show(report: Report, console: Console) -> None:
         f"{judgement.lost:,}, {judgement.doubled:,}, {judgement.other:,} keys",
     )
     made.add_row(
-        "excused losses",
-        f"{judgement.forgiven:,} in all, on {plural(len(ledger.losses), 'disk')} replaced or"
-        " emptied before another agent had the data",
+        "unreplicated losses",
+        f"{judgement.forgiven:,} total, on {plural(len(ledger.losses), 'disk')} replaced or"
+        " wiped before replication",
     )
     made.add_row("reads", f"{ledger.reads:,}, {ledger.wrong_reads:,} wrong")
     equal = "never" if report.converged_s is None else f"{report.converged_s:.1f} s"
-    made.add_row("all regions equal after", equal)
+    made.add_row("converged after", equal)
     if report.alarms:
         alarms = ", ".join(f"{name} {count:.0f}" for name, count in report.alarms.items())
         made.add_row("invariant violations", alarms)
     show_table(made, err=console.stderr)
     for line in report.findings:
         console.print(f"  {line}", markup=False, highlight=False)
-    console.print(f"to repeat this plan: {report.options.command}", highlight=False, soft_wrap=True)
+    console.print(f"to reproduce: {report.options.command}", highlight=False, soft_wrap=True)
     if report.right:
-        console.print("right", style="green")
+        console.print("PASSED", style="green")
     else:
-        console.print("WRONG (--keep FOLDER keeps the agents' files and logs)", style="red")
+        console.print("FAILED (--keep FOLDER keeps the agents' files and logs)", style="red")

@@ -8,35 +8,40 @@ import click
 
 
 @click.command(
-    short_help="Replay real data in three regions, cut a link, check everything.",
+    short_help="Replay real data through a network partition.",
     epilog="Example: tallyring demo --keep",
 )
-@click.option("--all", "whole_year", is_flag=True, help="All 336,776 departures, not one in 12.")
+@click.option(
+    "--all", "whole_year", is_flag=True, help="Replay all 336,776 departures instead of one in 12."
+)
 @click.option("--rows", type=click.IntRange(8), help="Replay only the first N rows.")
 @click.option("--keep", is_flag=True, help="Keep the ring running afterwards, until Ctrl-C.")
 @click.option(
     "--input",
     "input_file",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="Replay your own CSV or JSON lines; docs/cli.md describes the columns.",
+    help="Replay a CSV or JSON Lines file with the columns region, board, member, add or"
+    " score, and optionally at and data.",
 )
 @click.option(
     "--boards",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="With --input: a JSON file with the definition of each board.",
+    help="JSON file of board definitions for --input.",
 )
 @click.option(
     "--seed",
     default=1,
     show_default=True,
-    help="Seed that decides which region is cut off, and the likes.",
+    help="Seed that selects the partitioned region and generates likes.",
 )
 @click.option(
     "--folder",
     type=click.Path(path_type=Path, file_okay=False),
     help="Keep the agents' files and logs here. Default: a temporary folder.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON; progress to standard error.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print JSON, with progress on standard error."
+)
 def demo(
     whole_year: bool,
     rows: int | None,
@@ -47,9 +52,9 @@ def demo(
     folder: Path | None,
     as_json: bool,
 ) -> None:
-    """Start three regions, replay real data, cut one off for a while, and check every score.
+    """Replay real data in three regions through a network partition, then verify the scores.
 
-    The exit code is 0 only if every score and every rank in every region is right.
+    Exits with 0 only if every score and rank is correct in every region.
     """
     from cluster.commands.demo_run import run_demo
 

@@ -58,7 +58,7 @@ def run_demo(
         raise CommandError(str(error)) from None
     except TimeoutError:
         raise CommandError(
-            "the ring was not ready in time: see the agents' logs (--folder DIR)"
+            "timed out waiting for the ring; check the agent logs (--folder DIR)"
         ) from None
     except asyncio.CancelledError:
         raise CommandError("stopped by SIGTERM") from None
@@ -72,27 +72,25 @@ def _workload(
 ) -> Workload:
     if input_file is None:
         if boards is not None:
-            raise CommandError("--boards goes with --input")
+            raise CommandError("--boards requires --input")
         return Departures(every=1 if whole_year else EVERY, rows_max=rows)
     if whole_year or rows is not None:
-        raise CommandError("--all and --rows are for the departures, not for --input")
+        raise CommandError("--all and --rows cannot be used with --input")
     try:
         return OwnInput(input_file, boards)
     except InputError as error:
-        raise CommandError(
-            str(error), "'tallyring demo' in docs/cli.md describes both files"
-        ) from None
+        raise CommandError(str(error), "see 'tallyring demo --help' for the file formats") from None
 
 
 def _plan(workload: Workload) -> str:
     """What the demo will do, and how long that takes."""
     regions, rows = len(workload.regions), workload.rows_total
-    cut = "cuts one of them off for half of it, " if regions > 1 else ""
+    cut = "partitions one region for half of the replay, " if regions > 1 else ""
     minutes = max(1, round((START_AND_CHECK_S + rows / ROWS_PER_S) / 60))
     return (
-        f"This starts {plural(regions, 'region')} on this machine, replays {plural(rows, 'row')},"
-        f" {cut}and compares every score and rank in every region with the right ones. It takes"
-        f" about {plural(minutes, 'minute')} on two free cores."
+        f"This starts {plural(regions, 'region')} on this machine, replays"
+        f" {plural(rows, 'row')}, {cut}and compares every score and rank in every region with"
+        f" the expected values. It takes about {plural(minutes, 'minute')} on two idle cores."
     )
 
 
@@ -183,7 +181,7 @@ async def _stay(ring: LocalRing, options: Options, console: Console) -> None:
         f'{sys.executable} -c "import redis; print(redis.Redis(port={port})'
         f".{read}('lb:{{s0}}:{board}:all', 0, 4))\""
     )
-    console.print(f"\nThe ring is running, its files are in {ring.folder}. Try:", highlight=False)
+    console.print(f"\nThe ring is running; its files are in {ring.folder}. Try:", highlight=False)
     for line in [*lines, redis]:
         console.print(f"  {line}", markup=False, highlight=False, soft_wrap=True)
     if first is not last:
@@ -275,16 +273,16 @@ def show(result: Result, console: Console) -> None:
         console.print(f"  {line}", markup=False, highlight=False)
     if not result.proven:
         console.print(
-            "The cut refused no traffic: this run does not prove that the ring survives one."
+            "The partition blocked no traffic, so this run did not test partition tolerance."
         )
     if result.good:
-        console.print("right", style="green")
+        console.print("PASSED", style="green")
     else:
-        console.print("WRONG (--folder DIR keeps the agents' files and logs)", style="red")
+        console.print("FAILED (--folder DIR keeps the agents' files and logs)", style="red")
 
 
 def _happened(result: Result) -> Table:
-    cut, made = result.cut, Table("", "", title="the run")
+    cut, made = result.cut, Table("", "", title="summary")
     made.add_row(
         "replayed",
         f"{plural(result.rows, 'row')}, {result.entries:,} entries in {result.replay_s:.1f} s"
@@ -292,14 +290,14 @@ def _happened(result: Result) -> Table:
     )
     if result.times is not None:
         first, last = (day(ms) for ms in result.times)
-        made.add_row("the boards' clocks", f"moved along, from {first} to {last}")
+        made.add_row("board clocks", f"advanced from {first} to {last}")
     if cut.region:
         made.add_row(
-            f"{cut.region} was cut off",
-            f"for {cut.seconds:.1f} s; accepted {plural(cut.rows_written, 'row')}; refused:"
+            f"{cut.region} was partitioned",
+            f"for {cut.seconds:.1f} s; accepted {plural(cut.rows_written, 'row')}; blocked:"
             f" {plural(cut.refused_connections, 'connection')}, {cut.refused_bytes:,} bytes",
         )
-        made.add_row("caught up after the link was healed", _seconds(cut.caught_up_s))
+        made.add_row("caught up after the partition", _seconds(cut.caught_up_s))
     made.add_row("converged after the last write", _seconds(result.converged_s))
     _add_members(result, made)
     for name, latencies in (
@@ -309,12 +307,13 @@ def _happened(result: Result) -> Table:
         if latencies.ms or latencies.lost:
             p50, p99 = latencies.quantile(0.5) or 0, latencies.quantile(0.99) or 0
             made.add_row(
-                f"seen in other regions, {name}",
-                f"p50 {p50:.0f} ms, p99 {p99:.0f} ms after the answer"
+                f"cross-region latency, {name}",
+                f"p50 {p50:.0f} ms, p99 {p99:.0f} ms after acknowledgement"
                 f" ({plural(len(latencies.ms), 'probe')}, {latencies.lost} lost)",
             )
     made.add_row(
-        "on the wire", f"{result.wire_bytes_per_entry:.1f} bytes per entry and peer, HTTP included"
+        "replication traffic",
+        f"{result.wire_bytes_per_entry:.1f} bytes per entry per peer, including HTTP",
     )
     made.add_row("cells", ", ".join(f"{name} {n:,}" for name, n in result.cells.items()))
     made.add_row(
@@ -329,35 +328,36 @@ def _add_members(result: Result, made: Table) -> None:
     keyed, taps, estimates = result.keyed, result.taps, result.estimates
     if keyed.keys:
         made.add_row(
-            "entries with a key",
+            "keyed entries",
             f"{keyed.keys:,}, sent {keyed.keys + keyed.resent:,} times, to up to"
-            f" {len(result.regions)} regions: {keyed.answered:,} answered `duplicate`,"
-            f" {keyed.taken_back:,} counted twice until the regions were connected again",
+            f" {len(result.regions)} regions: {keyed.answered:,} reported as duplicates,"
+            f" {keyed.taken_back:,} counted twice until the regions reconnected",
         )
     if taps is not None:
         made.add_row(
             "likes",
             f"{taps.taps:,} taps, {taps.doubled:,} of them repeated, {taps.unlikes:,} unlikes;"
-            f" {taps.across:,} likes tapped on both sides of the cut",
+            f" {taps.across:,} likes tapped on both sides of the partition",
         )
     if estimates.counted:
         made.add_row(
             "uniques",
-            f"{plural(estimates.counted, 'estimate')}, up to {estimates.greatest:,}: at most"
-            f" {estimates.worst:.2%} off (stated: {SIGMA:.2%}, allowed: {SIGMAS} times that)",
+            f"{plural(estimates.counted, 'estimate')}, up to {estimates.greatest:,}: maximum"
+            f" error {estimates.worst:.2%} (standard error: {SIGMA:.2%}, allowed: {SIGMAS} times"
+            " that)",
         )
 
 
 def _compared(verdict: Verdict) -> Table:
     """A table of what was compared with plain Python in every region."""
-    made = Table("in every region", ">how many", ">compared", "result")
-    made.title = "what was compared with plain Python, over HTTP and in Redis"
+    made = Table("in every region", ">count", ">compared", "result")
+    made.title = "HTTP and Redis results compared with the reference model"
     for name in sorted(verdict.parts, key=ORDER.index):
         part = verdict.parts[name]
-        right = "within the error" if name == UNIQUES else "equal"
+        right = "within tolerance" if name == UNIQUES else "equal"
         result = f"{part.differences:,} DIFFERENCES" if part.differences else right
         made.add_row(name, f"{part.things:,}", f"{part.compared:,}", result)
-    result = "all right" if verdict.equal else f"{verdict.differences:,} DIFFERENCES"
+    result = "all correct" if verdict.equal else f"{verdict.differences:,} DIFFERENCES"
     made.add_row("", "", f"{verdict.compared:,}", result)
     return made
 
@@ -365,7 +365,7 @@ def _compared(verdict: Verdict) -> Table:
 def _finals(result: Result) -> Table:
     """A table of the certified finals, which are equal in every region."""
     made = Table("board", "month", ">members", "first", "hash, equal in every region")
-    made.title = "certified finals"
+    made.title = "certified final standings"
     for final in result.finals:
         cells = (final.board, final.window, f"{final.members:,}", safe(final.winner))
         made.add_row(*cells, f"{final.hash[:16]}...")
@@ -382,4 +382,4 @@ def _time(ms: int) -> str:
 
 
 def _seconds(value: float | None) -> str:
-    return "not in time" if value is None else f"{value:.2f} s"
+    return "timed out" if value is None else f"{value:.2f} s"

@@ -15,26 +15,26 @@ LOOK_S = 0.2
 
 @click.command(epilog="Example: tallyring erase bob --wait 30")
 @click.argument("member")
-@click.option("--dry-run", is_flag=True, help="Say what would be erased, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Preview the erasure without applying it.")
 @click.option(
-    "--receipt", is_flag=True, help="Only show which agents have confirmed an earlier erasure."
+    "--receipt", is_flag=True, help="Show which agents have confirmed an earlier erasure."
 )
 @click.option(
     "--wait",
     default=0.0,
     show_default=True,
     type=click.FloatRange(0),
-    help="Seconds to wait until every agent has confirmed.",
+    help="Seconds to wait for all agents to confirm.",
 )
 @api_options
 def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> None:
-    """Erase MEMBER in every region, and block its name for good. This can't be undone.
+    """Permanently erase MEMBER in every region and block its name from reuse.
 
-    Its scores, keys, data, bans and name are deleted. With --wait the exit code is 0 only once
-    every agent has confirmed it.
+    Deletes its scores, idempotency keys, data, bans and name. This cannot be undone. With --wait,
+    exits with 0 only after every agent has confirmed.
     """
     if dry_run and receipt:
-        raise CommandError("--dry-run and --receipt do not go together")
+        raise CommandError("--dry-run and --receipt cannot be used together")
     path = f"/v1/members/{segment(member)}"
     if dry_run:
         answer = api.send("DELETE", path, None, {"dry_run": "true"})
@@ -46,10 +46,11 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
         time.sleep(LOOK_S)
         answer = api.get(path)
     if wait and not answer["complete"]:
-        missing = _missing(answer) or ["a shard that can't be reached"]
+        missing = _missing(answer) or ["an unreachable shard"]
         raise CommandError(
-            f"{safe(member)}: erased here; {', '.join(map(safe, missing))} has not confirmed it",
-            "it continues by itself: 'tallyring erase MEMBER --receipt' shows its progress",
+            f"{safe(member)}: erased locally; not yet confirmed by {', '.join(map(safe, missing))}",
+            "erasure continues in the background; 'tallyring erase MEMBER --receipt' shows its"
+            " progress",
             answer,
         )
     api.show(answer, lambda: _receipt(answer))
@@ -63,18 +64,18 @@ def _would(answer: dict[str, Any]) -> str:
     name = safe(answer["member"])
     if not answer["changed"]:
         return f"{name} was erased at {answer['erased_at']}: there is nothing to change."
-    lines = [f"{name} would be erased in every region, and its name blocked for good:"]
+    lines = [f"{name} would be erased in every region, and its name permanently blocked:"]
     lines += [f"  {board}: {plural(count, 'cell')}" for board, count in answer["cells"].items()]
     if not answer["cells"]:
-        lines.append("  this agent has no data of it as a member")
-    lines.append("Where it acted on other members, its actions still count, without its name.")
+        lines.append("  this agent has no data for this member")
+    lines.append("Its actions on other members would still count, anonymously.")
     lines.append("Nothing was changed.")
     return "\n".join(lines)
 
 
 def _receipt(answer: dict[str, Any]) -> Table:
     missing = len(_missing(answer))
-    waits = f"{plural(missing, 'agent')} to confirm" if missing else "a shard can't be reached"
+    waits = f"{plural(missing, 'agent')} to confirm" if missing else "a shard is unreachable"
     state = "complete" if answer["complete"] else waits
     title = f"{safe(answer['member'])}: erased at {answer['erased_at']}, {state}"
     if answer.get("changed") and not answer.get("scored", True):

@@ -13,10 +13,13 @@ from cluster.commands.terminal import Table, plural, safe, say, show_table
 @click.command(epilog="Example: tallyring explain trophies ann --window day")
 @click.argument("board")
 @click.argument("member")
-@click.option("--window", help="Its name (the open one) or id. Default: the first one.")
+@click.option(
+    "--window",
+    help="Window ID, or a name for the current window. Default: the board's first window.",
+)
 @api_options
 def explain(api: Api, board: str, member: str, window: str | None) -> None:
-    """Show what makes up MEMBER's score on BOARD: each cell and key, with region and time."""
+    """Explain MEMBER's score on BOARD: each cell and idempotency key, with region and time."""
     answer = api.get(f"/v1/explain/{segment(board)}/{segment(member)}", window=window)
     api.show(answer, lambda: _head(answer))
     if api.as_json:
@@ -45,31 +48,29 @@ def _head(answer: dict[str, Any]) -> str:
 
 
 def _parts(answer: dict[str, Any]) -> Table:
-    made = Table("region", "agent", "what", ">amount", "when", "key or actor")
-    made.title = "cells behind the score"
+    made = Table("region", "agent", "kind", ">amount", "time", "key or actor")
+    made.title = "score components"
     for part in answer["parts"]:
         amount = "" if part["amount"] is None else str(part["amount"])
         who = part["region"] or "", part["agent"] or part["incarnation"] or ""
         made.add_row(*who, part["kind"], amount, part["at"] or "", safe(part["name"] or ""))
     for kind, total in answer["sums"].items():
-        made.add_row("", "", kind, str(total), "in all", "")
+        made.add_row("", "", kind, str(total), "total", "")
     return made
 
 
 def _keys(answer: dict[str, Any]) -> Table:
     made = Table("key", "region", "agent", ">amount", "at", "")
-    made.title = "entries with keys"
+    made.title = "keyed entries"
     for key in answer["keys"]:
-        note = "counted in another region before" if key["taken_out"] else ""
+        note = "duplicate from another region" if key["taken_out"] else ""
         who = key["region"] or "", key["agent"] or ""
         made.add_row(safe(key["key"]), *who, str(key["amount"]), key["at"], note)
     return made
 
 
 def _lines(answer: dict[str, Any]) -> list[str]:
-    lines = [
-        f"{plural(count, name[:-1])} more are not shown" for name, count in answer["more"].items()
-    ]
+    lines = [f"{plural(count, name[:-1])} omitted" for name, count in answer["more"].items()]
     for ban in answer["bans"]:
         where = ban["board"] or "all boards"
         until = f" until {ban['until']}" if ban["until"] else ""
@@ -89,12 +90,10 @@ def _lines(answer: dict[str, Any]) -> list[str]:
         lines.append(f"Redis: {redis['problem']}")
     else:
         held = "nothing" if redis["composite"] is None else redis["composite"]
-        state = "agrees" if redis["agrees"] else "a change is not written to Redis yet"
+        state = "agrees" if redis["agrees"] else "update pending"
         if not redis["agrees"] and not redis["settling"]:
             state = "DIFFERS; run 'tallyring audit --repair'"
-        lines.append(
-            f"Redis holds {held} at lsn {redis['lsn']} (the database: {answer['lsn']}): {state}"
-        )
+        lines.append(f"Redis has {held} at LSN {redis['lsn']} (database: {answer['lsn']}): {state}")
     if answer["open_at"]:
         lines.append(
             f"agents that still accept entries for this window: {', '.join(answer['open_at'])}"

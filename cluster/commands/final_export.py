@@ -66,24 +66,28 @@ def verify(path: Path) -> Verified:
         for number in range(header.members):
             line = next(lines, b"")
             if not line.endswith(b"\n"):
-                raise ExportError(f"it ends early, in line {number + 2} of {header.members + 2}")
+                raise ExportError(f"file is truncated at line {number + 2} of {header.members + 2}")
             try:
                 hashes.add(*read_row(line, number))
             except ValueError as error:
-                raise ExportError(f"line {number + 2} is not as it was signed: {error}") from None
+                raise ExportError(
+                    f"line {number + 2} does not match the signed data: {error}"
+                ) from None
         if not hashes.fit():
-            raise ExportError("the rows do not have the hash that the first line names")
+            raise ExportError("rows do not match the hash in the header")
         last = next(lines, b"")
         if not last:
-            raise ExportError("it ends early: the signature is not there")
+            raise ExportError("file is truncated: the signature is missing")
         try:
             end = read_line(EndLine, last)
         except ValueError as error:
-            raise ExportError(f"line {header.members + 2} is no signature: {error}") from None
+            raise ExportError(
+                f"line {header.members + 2} is not a valid signature: {error}"
+            ) from None
         if next(lines, b""):
-            raise ExportError("something follows after the signature")
+            raise ExportError("unexpected data after the signature")
     if end.rows != header.members or not is_signed(first, end):
-        raise ExportError("the signature is not one of the first line")
+        raise ExportError("signature does not match the header")
     return Verified(header, end)
 
 
@@ -111,11 +115,11 @@ class Hashes:
         """Add the next row; ValueError where its place in the merged final is not its own."""
         shard = 0 if line.shard is UNSET else line.shard
         if shard >= len(self._parts):
-            raise ValueError(f"it is of shard {shard}, and there are {len(self._parts)}")
+            raise ValueError(f"shard {shard} is out of range for {len(self._parts)} shards")
         before, self._before = self._before, line
         tied = before is not None and (before.score, before.rank) == (line.score, line.rank)
         if line.rank != line.row + 1 and not tied:
-            raise ValueError(f"its rank is {line.rank}, and it is row {line.row}")
+            raise ValueError(f"rank {line.rank} is inconsistent with row {line.row}")
         self._parts[shard].add(row)
 
     def fit(self) -> bool:
@@ -132,10 +136,10 @@ def _header(line: bytes) -> HeaderLine:
         header = read_line(HeaderLine, line)
         decoded = decode_space(bytes.fromhex(header.space))
     except ValueError as error:
-        raise ExportError(f"line 1 is no header of an export: {error}") from None
+        raise ExportError(f"line 1 is not a valid export header: {error}") from None
     named = (header.board, header.generation, header.window)
     if decoded is None or (decoded.board, decoded.generation, decoded.window) != named:
-        raise ExportError("line 1 names another window than its space does")
+        raise ExportError("the window in line 1 does not match its space")
     return header
 
 
@@ -157,13 +161,13 @@ def read_partial(
         first = file.readline(LINE_BYTES_MAX)
         if not first.endswith(b"\n"):
             if first and not b'{"format":"tallyring final'.startswith(first[:26]):
-                raise ExportError("it is no export of a final")
+                raise ExportError("not an export of final standings")
             return None
         header = _header(first.removeprefix(BOM_UTF8).rstrip(b"\r\n"))
         for field, value in expected.items():
             present = getattr(header, field)
             if value not in (None, present):
-                raise ExportError(f"it is an export of {field} {present}")
+                raise ExportError(f"file contains an export of {field} {present}")
         size, rows = len(first), 0
         while rows < header.members:
             line = file.readline(LINE_BYTES_MAX)

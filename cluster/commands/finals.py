@@ -22,7 +22,7 @@ from cluster.commands.terminal import (
 
 PUBLIC_KEY = re.compile("[0-9a-fA-F]{64}")
 generation_option = click.option(
-    "--generation", type=click.IntRange(0), help="Of the board. Default: the present one."
+    "--generation", type=click.IntRange(0), help="Board generation. Default: current."
 )
 
 
@@ -37,23 +37,29 @@ class _ShowsByDefault(click.Group):
 
 @click.group(cls=_ShowsByDefault)
 def final() -> None:
-    """Show, export and check certified finals; 'final BOARD WINDOW' shows one."""
+    """Show, export and verify final standings. The default subcommand is 'show'."""
 
 
 @final.command(
-    short_help="Show or export the certified final of a window.",
+    short_help="Show or export a window's final standings.",
     epilog="Example: tallyring final trophies day:2026-11-30 --output day.jsonl",
 )
 @click.argument("board")
 @click.argument("window")
 @generation_option
-@click.option("--version", type=click.IntRange(0), help="Of the final. Default: the one in force.")
-@click.option("--offset", default=0, show_default=True, type=click.IntRange(0))
-@click.option("--limit", default=100, show_default=True, type=click.IntRange(1, 1000))
+@click.option(
+    "--version", type=click.IntRange(0), help="Version of the final standings. Default: current."
+)
+@click.option(
+    "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
+)
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
 @click.option(
     "--output",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Export all of it to this file, signed. An interrupted export is continued.",
+    help="Write a signed export to this file, or resume an interrupted export.",
 )
 @api_options
 def show(
@@ -66,10 +72,10 @@ def show(
     limit: int,
     output: Path | None,
 ) -> None:
-    """Show the certified final of a WINDOW of a BOARD, such as 'day:2026-11-30'.
+    """Show the final standings of BOARD for WINDOW, for example 'day:2026-11-30'.
 
-    The word 'show' is optional. With --output the exit code is 0 only if the file is complete and
-    its hash and signature are valid.
+    The word 'show' is optional. With --output, exits with 0 only if the file is complete and its
+    hash and signature are valid.
     """
     path = _path(board, window, "final")
     query = {"generation": generation, "version": version}
@@ -86,18 +92,16 @@ def show(
 
 
 @final.command(
-    short_help="Check an exported file without asking an agent.",
+    short_help="Verify an export offline.",
     epilog="Example: tallyring final verify day.jsonl",
 )
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
-@click.option(
-    "--key", help="The ring's public key in hexadecimal, which must have signed the file."
-)
+@click.option("--key", help="Require a signature by this public key (hexadecimal).")
 @json_option
 def verify(file: Path, key: str | None, as_json: bool) -> None:
-    """Check the hash and the signature of an exported FILE, without asking any agent.
+    """Verify the hash and signature of an exported FILE offline.
 
-    Without --key the command prints the key that signed: compare it with GET /v1/ring/keys.
+    Without --key, prints the signing key so that you can compare it with GET /v1/ring/keys.
     """
     answer = _verified(file, key)
     if as_json:
@@ -106,23 +110,27 @@ def verify(file: Path, key: str | None, as_json: bool) -> None:
     say(_is_right(answer))
     if key is None:
         say(f"signed with the key {answer['key']}: {answer['public_key']}")
-        say("compare it with GET /v1/ring/keys, or give the ring's key with --key")
+        say("compare it with GET /v1/ring/keys, or pass the ring's key with --key")
 
 
 @final.command(
-    short_help="List what changed after a final.",
+    short_help="List changes made after certification.",
     epilog="Example: tallyring final late trophies day:2026-11-30",
 )
 @click.argument("board")
 @click.argument("window")
 @generation_option
-@click.option("--offset", default=0, show_default=True, type=click.IntRange(0))
-@click.option("--limit", default=100, show_default=True, type=click.IntRange(1, 1000))
+@click.option(
+    "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
+)
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
 @api_options
 def late(
     api: Api, board: str, window: str, generation: int | None, offset: int, limit: int
 ) -> None:
-    """List changes after the final of a WINDOW of a BOARD: other scores, and bans."""
+    """List score changes and bans made after WINDOW of BOARD was certified."""
     path = _path(board, window, "late")
     answer = api.get(path, generation=generation, offset=offset, limit=limit)
     api.show(answer, lambda: _late(answer))
@@ -150,7 +158,7 @@ def _export(
             with output.open("ab") as file:
                 api.download(path, query, headers, file.write)
     except ExportError as error:
-        raise _wrong(output, str(error), "give another file") from None
+        raise _wrong(output, str(error), "choose a different --output file") from None
     except OSError as error:
         raise _wrong(output, error.strerror or str(error), "") from None
     answer = _verified(output, None)
@@ -181,8 +189,8 @@ def _check_newest(
     """Check that a whole file has the requested final, and not an older one."""
     newest = api.get(path, **query, limit=1)["certificate"]
     if held != newest["hash"]:
-        why = f"it holds another final than the present one, version {newest['version']}"
-        raise _wrong(output, why, "give another file")
+        why = f"file does not match the current final standings (version {newest['version']})"
+        raise _wrong(output, why, "choose a different --output file")
 
 
 def _verified(path: Path, key: str | None) -> dict[str, Any]:
@@ -198,11 +206,11 @@ def _verified(path: Path, key: str | None) -> dict[str, Any]:
         raise _wrong(path, error.strerror or str(error), "") from None
     header, end = export.header, export.end
     if key is not None and not PUBLIC_KEY.fullmatch(key.strip()):
-        hint = "GET /v1/ring/keys has them as 'public_key'"
+        hint = "use a 'public_key' from GET /v1/ring/keys"
         raise _wrong(path, "--key: a public key has 64 hexadecimal digits", hint)
     if key is not None and key.strip().lower() != end.public_key:
-        text = f"it is signed with the key {end.key}, not with the one of --key"
-        hint = "the ring's secret was rotated since, or another ring has signed it"
+        text = f"signing key {end.key} does not match --key"
+        hint = "the ring secret has been rotated, or a different ring signed the file"
         raise _wrong(path, text, hint)
     return {
         "ring": header.ring,
@@ -256,12 +264,13 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
     pending = answer["pending"]
     if pending is not None:
         waits = ", ".join(map(safe, pending["waits_for"]))
-        lines.append(f"version {pending['version']} is being certified; it waits for {waits}")
+        lines.append(f"version {pending['version']} is being certified; waiting for {waits}")
     if answer["conflict"]:
-        lines.append("CONFLICT: agents have certified different finals under one version")
+        lines.append("CONFLICT: the certificates for this window conflict; run 'tallyring status'")
     if answer["late"]:
         lines.append(
-            f"{plural(answer['late'], 'live score')} differ by now: 'tallyring final late'"
+            f"{plural(answer['late'], 'live score')} changed after certification; see 'tallyring"
+            " final late'"
         )
     return lines
 
@@ -269,9 +278,7 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
 def _other(shown: int, certificate: dict[str, Any]) -> str:
     """One line about another certified version than the one shown."""
     version = certificate["version"]
-    how = (
-        "in force is" if version > shown else "before it was" if version < shown else "beside it is"
-    )
+    how = "current:" if version > shown else "previous:" if version < shown else "conflicting:"
     return f"{how} version {version}: {certificate['hash']} ({certificate['mode']})"
 
 
@@ -292,9 +299,9 @@ def _rows(answer: dict[str, Any]) -> Table:
 def _late(answer: dict[str, Any]) -> Table | str:
     where = f"{answer['board']} {answer['window']}"
     if not answer["late"] and not answer["banned"]:
-        return f"{where}: no change after its final"
-    title = f"{where}: {answer['late']} other scores, {answer['banned']} banned since"
-    made = Table("member", ">in the final", ">now", "reached", "", title=title)
+        return f"{where}: no changes since certification"
+    title = f"{where}: {answer['late']} changed, {answer['banned']} banned since certification"
+    made = Table("member", ">certified", ">now", "reached", "", title=title)
     for entry in answer["entries"]:
         made.add_row(
             safe(entry["member"]),
@@ -309,20 +316,16 @@ def _late(answer: dict[str, Any]) -> Table | str:
 
 
 def _score(score: int | None) -> str:
-    return "not there" if score is None else str(score)
+    return "absent" if score is None else str(score)
 
 
 @click.command(epilog="Example: tallyring certify trophies day:2026-11-30 --without us --dry-run")
 @click.argument("board")
 @click.argument("window")
-@click.option(
-    "--without", multiple=True, help="A region or an agent to leave out; can be repeated."
-)
-@click.option("--reason", default="", help="Why, up to 500 characters.")
-@click.option(
-    "--revise", is_flag=True, help="Certify a new version of a final, with its late changes."
-)
-@click.option("--dry-run", is_flag=True, help="Say what would happen, and change nothing.")
+@click.option("--without", multiple=True, help="Region or agent to exclude; can be repeated.")
+@click.option("--reason", default="", help="Reason to record (up to 500 characters).")
+@click.option("--revise", is_flag=True, help="Certify a new version that includes late changes.")
+@click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @api_options
 def certify(
     api: Api,
@@ -333,10 +336,11 @@ def certify(
     revise: bool,
     dry_run: bool,
 ) -> None:
-    """Certify a closed WINDOW of a BOARD without agents that are down.
+    """Certify a closed WINDOW of BOARD without unreachable agents.
 
-    Windows are certified automatically once all agents agree. This command starts a version that
-    needs only the remaining agents. With --dry-run the exit code is 1 if it would be refused.
+    Windows are certified automatically when all agents agree. This command starts a version that
+    requires only the remaining agents. With --dry-run, exits with 1 if the request would be
+    rejected.
     """
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
     body = {"without": list(without), "reason": reason, "revise": revise}
@@ -354,15 +358,15 @@ def certify(
 
 
 def _agents(answer: dict[str, Any]) -> Table:
-    made = Table("agent", "region", "state", "agrees", "heard from", "includes up to", "")
+    made = Table("agent", "region", "state", "agrees", "contact", "data as of", "")
     for agent in answer["agents"]:
         agrees = "" if agent["agrees"] is None else ("yes" if agent["agrees"] else "no")
         contact = "this agent" if agent["contact"] is None else str(agent["contact"])
         if agent["last_exchange"] is not None and agent["contact"] != "ok":
             contact += f", {agent['last_exchange']}"
-        role = "waited for" if agent["waited_for"] else ""
+        role = "pending" if agent["waited_for"] else ""
         if agent["without"]:
-            role = "left out"
+            role = "excluded"
         made.add_row(
             safe(agent["agent"]),
             safe(agent["region"]),
@@ -377,7 +381,7 @@ def _agents(answer: dict[str, Any]) -> Table:
 
 def _end(answer: dict[str, Any]) -> str:
     if answer.get("refuses") is not None:
-        return f"It would be refused: {safe(answer['refuses'])}. Nothing was changed."
+        return f"The request would be rejected: {safe(answer['refuses'])}. Nothing was changed."
     if answer["dry_run"]:
         return "Nothing was changed."
     where = f"{answer['board']} {answer['window']}"

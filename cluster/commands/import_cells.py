@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @click.command(
     "import",
-    short_help="Import the data that only a removed agent's file has.",
+    short_help="Import unreplicated data from a removed agent.",
     epilog="Example: tallyring import --quarantine old.db --dry-run",
 )
 @click.option(
@@ -37,21 +37,19 @@ if TYPE_CHECKING:
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="A removed agent's tallyring.db, or a backup of it.",
 )
-@click.option(
-    "--dry-run", is_flag=True, help="List the data that only FILE has, and change nothing."
-)
+@click.option("--dry-run", is_flag=True, help="List the differences without importing them.")
 @click.option(
     "--show",
     default=20,
     show_default=True,
     type=click.IntRange(0),
-    help="How many differences to list.",
+    help="Maximum differences to list.",
 )
 @api_options
 def import_cells(api: Api, file: Path, dry_run: bool, show: int) -> None:
-    """Compare a removed agent's file with a running agent, and import what that agent lacks.
+    """Import data from a removed agent's database that the running agent does not have.
 
-    Each cell keeps the greater of both values, so a second import changes nothing.
+    Each cell keeps the greater value, so repeating an import is safe.
     """
     from agent.shards import shard_in
     from cluster.commands.cell_import import compare
@@ -80,16 +78,18 @@ def _summary(comparison: Comparison, dry_run: bool) -> Iterator[str]:
         yield f"board {board}: {plural(comparison.boards[board], 'cell')}{added}"
     source = comparison.source
     yield (
-        f"{plural(comparison.compared, 'cell')} of agent {source.agent} compared,"
-        f" {comparison.greater:,} only there or greater there,"
+        (
+            f"{plural(comparison.compared, 'cell')} of agent {source.agent} compared,"
+            f" {comparison.greater:,} new or greater in the file,"
+        )
         + (" nothing changed (--dry-run)" if dry_run else f" {comparison.changed:,} imported")
     )
     if comparison.damaged:
-        yield f"{plural(comparison.damaged, 'cell')} of the file damaged, and skipped"
+        yield f"{plural(comparison.damaged, 'cell')} skipped: corrupt in the file"
 
 
 def _differences(differences: list[Difference]) -> Table:
-    made = Table("board", "window", "member", "cell", ">there", ">here", ">difference")
+    made = Table("board", "window", "member", "cell", ">file", ">agent", ">difference")
     for each in differences:
         made.add_row(
             each.board,

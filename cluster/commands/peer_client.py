@@ -45,7 +45,7 @@ def _post(url: str, message: bytes, silence_s: float, source_address: str) -> An
             if response.length:  # http.client says so only where it reads without a bound
                 raise IncompleteRead(body, response.length)
     except TimeoutError:
-        raise ExchangeRefused("unreachable", f"no answer within {silence_s:g} s") from None
+        raise ExchangeRefused("unreachable", f"no response within {silence_s:g} s") from None
     except (OSError, HTTPException, ValueError) as error:
         reason = getattr(error, "strerror", None) or words_of(error)
         raise ExchangeRefused("unreachable", reason) from error

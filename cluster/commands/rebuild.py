@@ -16,12 +16,12 @@ AWAY = ("waiting", "refused")  # phases in which another agent is needed
 
 @click.command(epilog="Example: tallyring rebuild trophies")
 @click.argument("boards", nargs=-1)
-@click.option("--no-wait", is_flag=True, help="Start the rebuild, and don't wait for its end.")
+@click.option("--no-wait", is_flag=True, help="Start the rebuild and return immediately.")
 @api_options
 def rebuild(api: Api, boards: tuple[str, ...], no_wait: bool) -> None:
-    """Fill the region's Redis again from the agent's database: BOARDS, or all boards.
+    """Rebuild BOARDS (default: all) in the region's Redis from the agent's database.
 
-    The present ranks are served until their replacement is complete.
+    Existing ranks are served until their replacement is complete.
     """
     began = time.monotonic()
     answer = api.send("POST", "/v1/rebuild", {"boards": list(boards)})
@@ -46,7 +46,7 @@ def rebuild(api: Api, boards: tuple[str, ...], no_wait: bool) -> None:
     if rebuild["windows"]:
         api.show(document, lambda: f"{what}: rebuilt in {took:.1f} s: {windows}, {members}")
     else:
-        api.show(document, lambda: f"{what}: no window is kept in Redis, so none was rebuilt")
+        api.show(document, lambda: f"{what}: no windows in Redis to rebuild")
 
 
 def _known(answer: dict[str, Any]) -> dict[str, Any]:
@@ -54,12 +54,12 @@ def _known(answer: dict[str, Any]) -> dict[str, Any]:
     rebuild: dict[str, Any] | None = answer["rebuild"]
     if rebuild is None:
         raise CommandError(
-            "the agent was restarted and does not know this rebuild any more",
-            hint="run 'tallyring rebuild' again to be sure that every board was rebuilt",
+            "the agent restarted and no longer tracks this rebuild",
+            hint="run 'tallyring rebuild' again to ensure that every board was rebuilt",
         )
     if answer["phase"] in AWAY and not rebuild["ended"]:
         raise CommandError(
-            f"this agent does not write to Redis any more (its phase is {answer['phase']!r})",
-            hint="run the command with the agent that does: 'tallyring ring status' names it",
+            f"this agent no longer writes to Redis (phase {answer['phase']!r})",
+            hint="use the agent that writes to Redis; 'tallyring ring status' identifies it",
         )
     return rebuild

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from cluster.commands.restore_preview import RestorePreview
 
 BEFORE_SPLIT = (
-    "a backup from before a split: move the agent's files away, restore with the `ring.shards` of"
-    " then, double that, and run 'tallyring ring split'"
+    "to restore a backup taken before a split: move the agent's files aside, restore with the"
+    " previous ring.shards, then double ring.shards and run 'tallyring ring split'"
 )
 
 
@@ -42,14 +42,14 @@ BEFORE_SPLIT = (
 )
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @config_option
-@click.option("--dry-run", is_flag=True, help="Say what would happen, and change nothing.")
-@click.option("--url", help="With --dry-run: ask only this agent, not all that FILE names.")
+@click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
+@click.option("--url", help="With --dry-run, query only this agent instead of all known peers.")
 @json_option
 def restore(file: Path, config_file: Path, dry_run: bool, url: str | None, as_json: bool) -> None:
-    """Restore an agent's database from the backup FILE, while the agent is stopped.
+    """Restore a stopped agent's database from the backup FILE.
 
-    The agent gets a new identity, and reads newer data from its peers. A present database is moved
-    aside. Of an agent with shards each has a file of its own: FILE.0, FILE.1 and so on.
+    The agent gets a new identity and fetches newer data from its peers. An existing database is
+    moved aside. A sharded agent needs one file per shard: FILE.0, FILE.1 and so on.
     """
     from agent.config import load
     from agent.shards import files_of, url_of
@@ -58,7 +58,9 @@ def restore(file: Path, config_file: Path, dry_run: bool, url: str | None, as_js
         shards = files_of(load(config_file), file)
         missing = [str(own) for _, own in shards if not own.is_file()]
         if missing:
-            raise CommandError(f"{missing[0]} is not there", BEFORE_SPLIT if file.is_file() else "")
+            raise CommandError(
+                f"{missing[0]} does not exist", BEFORE_SPLIT if file.is_file() else ""
+            )
         for config, own in shards:
             asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
             _restore(config, own, dry_run, asked, as_json)
@@ -90,12 +92,17 @@ def _restore(config: Config, file: Path, dry_run: bool, url: str | None, as_json
     }
     taken_at = rfc3339(done.backup.taken_ms)
     lines = [
-        f"agent {done.identity.agent}: {plural(done.backup.cells, 'cell')} restored, of {taken_at}",
+        (
+            f"agent {done.identity.agent}: {plural(done.backup.cells, 'cell')} restored from the"
+            f" backup taken at {taken_at}"
+        ),
         "the agent will write as a new incarnation",
     ]
     if moved_to is not None:
         lines.append(f"the previous database is now {moved_to}")
-        lines.append("once the agent runs, import the data that only that database had with:")
+        lines.append(
+            "after starting the agent, import any unreplicated data from the replaced database:"
+        )
         lines.append(_import_command(moved_to))
     click.echo(json.dumps(document) if as_json else "\n".join(lines))
 
@@ -104,12 +111,14 @@ def _show_outlook(outlook: RestorePreview, config: Config, as_json: bool) -> Non
     if as_json:
         click.echo(json.dumps(outlook.document()))
         return
-    made = Table("what", "would be")
+    made = Table("item", "preview")
     for what, how in _outlook_lines(outlook, config):
         made.add_row(what, safe(how))
     show_table(made)
     if outlook.to_import:
-        click.echo("once the agent runs, import the data that only the present database has with:")
+        click.echo(
+            "after starting the agent, import any unreplicated data from the replaced database:"
+        )
         click.echo(_import_command(outlook.moved_to))
     click.echo("nothing was changed (--dry-run)")
 
@@ -122,7 +131,7 @@ def _outlook_lines(outlook: RestorePreview, config: Config) -> Iterator[tuple[st
     from agent.entry import rfc3339
 
     taken = outlook.backup
-    yield "backup", f"of agent {taken.agent}, region {taken.region}, {rfc3339(taken.taken_ms)}"
+    yield "backup", f"agent {taken.agent}, region {taken.region}, {rfc3339(taken.taken_ms)}"
     yield "cells", f"{taken.cells:,}"
     yield (
         "identity",
@@ -132,27 +141,27 @@ def _outlook_lines(outlook: RestorePreview, config: Config) -> Iterator[tuple[st
     )
     yield "moved aside", "nothing" if outlook.moved_to is None else str(outlook.moved_to)
     for url, result in outlook.asked.items():
-        yield f"asked {url}", result if isinstance(result, str) else plural(result, "cell")
+        yield f"peer {url}", result if isinstance(result, str) else plural(result, "cell")
     if outlook.removed:
         yield (
-            "refused",
+            "rejected",
             (
-                f"agent {config.name} was removed from the ring: it can't join again;"
-                " use 'tallyring import --quarantine'"
+                f"agent {config.name} was removed from the ring and cannot rejoin; use"
+                " 'tallyring import --quarantine'"
             ),
         )
     if outlook.unreadable:
         yield (
-            "the present database",
-            f"can't be read, so the data that only it has is lost: {outlook.unreadable}",
+            "the existing database",
+            f"unreadable; its unreplicated data would be lost: {outlook.unreadable}",
         )
     if outlook.cells_beyond is None:
-        yield "newer in the ring", "unknown: no agent could be asked (name one with --url)"
+        yield "newer in the ring", "unknown: no agent responded (specify one with --url)"
         return
     for region, commits in sorted(outlook.beyond.items()):
         yield (
             f"newer in the ring, {region}",
-            f"{plural(commits, 'commit')}, which the agent will read",
+            f"{plural(commits, 'commit')}, which the agent will fetch",
         )
     if not outlook.beyond:
         yield "newer in the ring", "nothing"
@@ -160,11 +169,11 @@ def _outlook_lines(outlook: RestorePreview, config: Config) -> Iterator[tuple[st
         yield "more cells in the ring", f"{outlook.cells_beyond:,}"
     if outlook.only_here is not None and outlook.to_import:
         yield (
-            "only in the present database",
+            "only in the existing database",
             (
                 f"{plural(outlook.only_here.commits, 'commit')},"
-                f" {plural(outlook.only_here.cells, 'cell')}: lost, unless imported afterwards"
+                f" {plural(outlook.only_here.cells, 'cell')}: lost unless imported afterwards"
             ),
         )
     elif outlook.only_here is not None:
-        yield "only in the present database", "nothing"
+        yield "only in the existing database", "nothing"

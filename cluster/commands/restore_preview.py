@@ -93,7 +93,8 @@ def preview(config: Config, path: Path, database: Path, member_url: str | None) 
         vv, ring = snapshot.vv, Ring().with_rows(snapshot.rows_in(RING_SPACE))
     if backup.ring != config.ring.name:
         raise StoreError(
-            f"{path}: is of ring {backup.ring!r}, this agent belongs to {config.ring.name!r}"
+            f"{path}: backup is from ring {backup.ring!r}, but this agent belongs to"
+            f" {config.ring.name!r}"
         )
     mine = backup.inc if backup.agent == config.name else 0
     outlook = RestorePreview(

@@ -14,14 +14,16 @@ from cluster.commands.terminal import Table, safe
 @click.command(epilog="Example: tallyring results trophies ann")
 @click.argument("board")
 @click.argument("member")
-@click.option("--window", help="The window's name or id. Default: the board's first one.")
-@click.option("--after", help="Continue after this key.")
-@click.option("--limit", default=100, show_default=True, type=click.IntRange(1, 1000))
+@click.option("--window", help="Window name or ID. Default: the board's first window.")
+@click.option("--after", help="Start the page after this key.")
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
 @api_options
 def results(
     api: Api, board: str, member: str, window: str | None, after: str | None, limit: int
 ) -> None:
-    """List MEMBER's results on a BOARD that keeps results, for review."""
+    """List MEMBER's results on a BOARD that stores individual results."""
     path = f"/v1/boards/{segment(board)}/results/{segment(member)}"
     answer = api.get_page(path, after, window=window, limit=limit)
     api.show(answer, lambda: _list(answer))
@@ -31,12 +33,12 @@ def results(
 @click.argument("board")
 @click.argument("member")
 @click.argument("key")
-@click.option("--dry-run", is_flag=True, help="Say which scores would change, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Preview the affected scores without changing them.")
 @api_options
 def retract(api: Api, board: str, member: str, key: str, dry_run: bool) -> None:
-    """Remove the result KEY of MEMBER on BOARD, in every region and window, for good.
+    """Permanently retract MEMBER's result KEY from BOARD in every region and window.
 
-    On a 'sum' board the score falls by it; on a 'best' board the next best result counts.
+    On a 'sum' board, the result is subtracted. On a 'best' board, the next best result counts.
     """
     path = f"/v1/boards/{segment(board)}/results/{segment(member)}/{segment(key)}"
     answer = api.send("DELETE", path, None, {"dry_run": "true"} if dry_run else {})
@@ -50,7 +52,7 @@ def _list(answer: dict[str, Any]) -> Table | str:
         return f"{name} has no results here ({where})"
     title = f"{name} ({where})"
     if more is not None:
-        title += f"; there may be more: --after '{safe(more)}'"
+        title += f"; next page: --after '{safe(more)}'"
     made = Table("key", ">score", "at", "accepted", "data", "", title=title)
     for result in answer["results"]:
         data = "" if result["data"] is None else json.dumps(result["data"], ensure_ascii=False)
@@ -60,7 +62,7 @@ def _list(answer: dict[str, Any]) -> Table | str:
             result["at"],
             result["accepted_at"],
             safe(data),
-            "removed" if result["retracted"] else "",
+            "retracted" if result["retracted"] else "",
         )
     return made
 
@@ -68,7 +70,7 @@ def _list(answer: dict[str, Any]) -> Table | str:
 def _retracted(answer: dict[str, Any]) -> str:
     name, key = safe(answer["member"]), safe(answer["key"])
     if not answer["changed"]:
-        return f"{name}: the result {key} was removed already: there is nothing to change."
+        return f"{name}: result {key} was already retracted."
     scores = ", ".join(
         f"{window}: {'no result left' if score is None else score}"
         for window, score in answer["score"].items()
@@ -76,7 +78,7 @@ def _retracted(answer: dict[str, Any]) -> str:
     if answer["dry_run"]:
         windows = ", ".join(answer["windows"]) or "the buckets of sliding windows"
         return (
-            f"{name}: the result {key} would be removed from {windows}; the score now is"
-            f" {scores or 'not in a window of its own'}. Nothing was changed."
+            f"{name}: result {key} would be retracted from {windows}; the current score is"
+            f" {scores or 'only in sliding windows'}. Nothing was changed."
         )
-    return f"{name}: the result {key} is removed. {scores}".rstrip()
+    return f"{name}: result {key} retracted. {scores}".rstrip()

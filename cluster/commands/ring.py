@@ -29,10 +29,10 @@ LOOK_S = 0.2
 WRONG = 1  # exit code where something is wrong with the ring
 LAZY = {  # these load parts of the agent
     "Commands": {
-        "add": ("ring_add.add", "Check that a new agent can join, and write its file."),
+        "add": ("ring_add.add", "Write the configuration for a new agent."),
         "rotate-secret": (
             "ring_rotate_secret.rotate_secret",
-            "Rotate the ring's secret, a step at a time.",
+            "Rotate the ring secret without downtime.",
         ),
         "split": ("ring_split.split", "Double the number of shards."),
     }
@@ -41,19 +41,18 @@ LAZY = {  # these load parts of the agent
 
 @click.group(cls=LazyGroup, lazy=LAZY)
 def ring() -> None:
-    """Show the ring of agents, and change it."""
+    """Inspect and manage the ring's agents."""
 
 
 @ring.command(
-    short_help="Show all agents of the ring, and any problem.",
+    short_help="Show agents, replication lag and problems.",
     epilog="Example: tallyring ring status --url http://eu:7401",
 )
 @api_options
 def status(api: Api) -> None:
-    """Show all agents of the ring as one of them sees them; the first line names any problem.
+    """Show agents, replication lag and problems, as seen by one agent.
 
-    The exit code is 0 if nothing is wrong, 1 if something is, and 2 if the agent could not be
-    asked.
+    Exits with 0 if the ring is healthy, 1 if it has problems, and 2 if the agent cannot be queried.
     """
     _end(_shown(api, _look(api)))
 
@@ -64,15 +63,15 @@ def status(api: Api) -> None:
     default=1.0,
     show_default=True,
     type=click.FloatRange(0.05),
-    help="Seconds between two requests.",
+    help="Refresh interval in seconds.",
 )
-@click.option("--times", type=click.IntRange(1), help="Stop after so many requests.")
+@click.option("--times", type=click.IntRange(1), help="Exit after this many refreshes.")
 @api_options
 def watch(api: Api, every: float, times: int | None) -> None:
-    """Show the ring repeatedly, until Ctrl-C. With --json it prints one line each time.
+    """Refresh the ring status until Ctrl-C. With --json, print one line per refresh.
 
-    The command continues if the agent stops answering. With --times the exit code is the one that
-    'ring status' would have at the end.
+    Keeps running if the agent stops responding. With --times, the exit code is that of the last
+    status (see 'ring status').
     """
     answer: dict[str, Any] | CheckError = _look(api)
     for looks in count(1):
@@ -128,28 +127,30 @@ wait_option = click.option(
     default=300.0,
     show_default=True,
     type=click.FloatRange(0),
-    help="Seconds to wait until every agent has confirmed.",
+    help="Seconds to wait for all agents to confirm.",
 )
 
 
 @ring.command(
-    short_help="Have an agent leave the ring.",
+    short_help="Decommission a running agent.",
     epilog="Example: tallyring ring leave --url http://ap:7401 --dry-run",
 )
 @click.option(
-    "--shard", type=click.IntRange(0), help="Only this shard of it, which another agent serves now."
+    "--shard",
+    type=click.IntRange(0),
+    help="Decommission only this shard, after another agent has taken it over.",
 )
 @click.option(
-    "--force", is_flag=True, help="Also where that leaves a shard without an agent in its region."
+    "--force", is_flag=True, help="Proceed even if a shard would have no agent in this region."
 )
 @dry_run_option
 @wait_option
 @api_options
 def leave(api: Api, shard: int | None, force: bool, dry_run: bool, wait: float) -> None:
-    """Have the agent at --url leave the ring: it hands over all its data, then stops.
+    """Decommission the agent at --url: it replicates its data, leaves the ring and exits.
 
-    From now on it refuses writes, also after a restart; this can't be undone. If the wait ends
-    first, the exit code is 1 and the agent continues to leave.
+    The agent rejects writes from then on, even after a restart. This cannot be undone. If --wait
+    expires, the command exits with 1 and the agent continues to leave.
     """
     if shard:
         from agent.shards import url_of
@@ -179,19 +180,20 @@ def leave(api: Api, shard: int | None, force: bool, dry_run: bool, wait: float) 
 @ring.command(epilog="Example: tallyring ring remove ap --dry-run")
 @click.argument("name")
 @click.option(
-    "--force", is_flag=True, help="Also remove an agent that was active in the last 30 s."
+    "--force", is_flag=True, help="Proceed even if the agent was active in the last 30 s."
 )
 @dry_run_option
 @wait_option
 @api_options
 def remove(api: Api, name: str, force: bool, dry_run: bool, wait: float) -> None:
-    """Remove a dead agent from the ring, for good. Its data at the other agents stays.
+    """Permanently remove a failed agent.
 
-    The exit code is 0 once every active agent has confirmed it.
+    Data that it replicated to its peers is kept. Exits with 0 after every active agent has
+    confirmed.
     """
     path = f"/v1/ring/members/{segment(name)}/remove"
     answer = api.send("POST", path, {"dry_run": dry_run, "force": force})
-    _finish(api, answer, wait, "is removed, and every active agent knows it")
+    _finish(api, answer, wait, "was removed; all active agents have confirmed")
 
 
 @ring.command(epilog="Example: tallyring ring readdress ap http://10.0.0.9:7401")
@@ -201,10 +203,10 @@ def remove(api: Api, name: str, force: bool, dry_run: bool, wait: float) -> None
 @wait_option
 @api_options
 def readdress(api: Api, name: str, address: str, dry_run: bool, wait: float) -> None:
-    """Tell the ring that the agent NAME now has the URL ADDRESS."""
+    """Change the URL of agent NAME to ADDRESS."""
     path = f"/v1/ring/members/{segment(name)}/url"
     answer = api.send("PUT", path, {"url": address, "dry_run": dry_run})
-    _finish(api, answer, wait, f"is reached at {address}, and every active agent knows it")
+    _finish(api, answer, wait, f"is now at {address}; all active agents have confirmed")
 
 
 def _say(api: Api, answer: dict[str, Any]) -> None:
@@ -224,7 +226,7 @@ def _finish(api: Api, answer: dict[str, Any], wait: float, done: str) -> None:
     waits = _confirmed(api, name, time.monotonic() + wait)
     if waits:
         who = ", ".join(map(safe, waits))
-        raise _not_yet(f"{name}: changed here; {who} has not confirmed it", answer)
+        raise _not_yet(f"{name}: changed locally; not yet confirmed by {who}", answer)
     api.show({**answer, "waits_for": []}, lambda: f"{safe(name)} {done}")
 
 
@@ -288,30 +290,30 @@ def _rows_left(leaving: dict[str, Any]) -> int:
 def _not_yet(what: str, document: dict[str, Any]) -> CommandError:
     return CommandError(
         what,
-        "the agents continue by themselves: 'tallyring ring status' shows the progress. Remove an"
-        " agent that does not return",
+        "the change continues in the background; 'tallyring ring status' shows its progress."
+        " Remove any agent that is permanently down",
         {"detail": what, "state": document},
     )
 
 
 @ring.command(
-    short_help="Clear the list of invalid values.", epilog="Example: tallyring ring dismiss ap"
+    short_help="Clear the list of quarantined values.", epilog="Example: tallyring ring dismiss ap"
 )
 @click.argument("agent", required=False)
 @dry_run_option
 @api_options
 def dismiss(api: Api, agent: str | None, dry_run: bool) -> None:
-    """Clear the list of invalid values that a faulty agent has written.
+    """Clear the list of quarantined values written by faulty agents.
 
-    They never counted. With AGENT only the values that it sent or wrote are cleared.
+    These values were never counted. With AGENT, clears only the values it sent or wrote.
     """
     answer = api.send("POST", "/v1/ring/dismiss", {"agent": agent, "dry_run": dry_run})
-    what = "would be dismissed" if dry_run else "dismissed, in every region"
+    what = "would be dismissed" if dry_run else "dismissed in every region"
     api.show(answer, lambda: f"{plural(len(answer['dismissed']), 'value')} {what}")
 
 
 @ring.command(
-    short_help="Subtract what a faulty agent has added.",
+    short_help="Subtract a faulty agent's increments.",
     epilog="Example: tallyring ring discount trophies ann ap --dry-run",
 )
 @click.argument("board")
@@ -320,10 +322,10 @@ def dismiss(api: Api, agent: str | None, dry_run: bool) -> None:
 @dry_run_option
 @api_options
 def discount(api: Api, board: str, member: str, agent: str | None, dry_run: bool) -> None:
-    """Subtract everything that a faulty AGENT has added for MEMBER on BOARD, in every region.
+    """Subtract a faulty AGENT's increments for MEMBER on BOARD, in every region.
 
-    Without AGENT: what 'tallyring explain' shows with no agent. Its later additions count again.
-    The command can be repeated, and can't be undone.
+    Without AGENT, subtracts the amounts that 'tallyring explain' attributes to no agent. Later
+    increments still count. The command is safe to repeat but cannot be undone.
     """
     body: dict[str, Any] = {"board": board, "member": member, "agent": agent, "dry_run": dry_run}
     answer = api.send("POST", "/v1/ring/discount", body)

@@ -18,24 +18,22 @@ PATH = click.Path(path_type=Path, dir_okay=False)
     "           --ring game --secret-file ring.secret"
 )
 @click.argument("name")
-@click.option("--seed", required=True, help="The URL of any running agent, as its peers call it.")
-@click.option("--secret-file", required=True, type=PATH, help="The file of the ring's secret.")
-@click.option("--ring", "ring_name", required=True, help="The ring's name.")
-@click.option("--shards", default=1, show_default=True, help="How many shards the ring has.")
-@click.option("--region", required=True, help="The region of the new agent.")
+@click.option("--seed", required=True, help="Advertised URL of any running agent.")
+@click.option("--secret-file", required=True, type=PATH, help="Path to the ring secret file.")
+@click.option("--ring", "ring_name", required=True, help="Ring name.")
+@click.option("--shards", default=1, show_default=True, help="Number of shards in the ring.")
+@click.option("--region", required=True, help="Region of the new agent.")
 @click.option(
-    "--listen", default="127.0.0.1:7401", show_default=True, help="Its address, HOST:PORT."
+    "--listen", default="127.0.0.1:7401", show_default=True, help="Listen address as HOST:PORT."
 )
-@click.option("--advertise", help="Its URL, as its peers call it; by default http:// and --listen.")
+@click.option("--advertise", help="URL that peers connect to. Default: derived from --listen.")
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Its folder, empty or not there yet; by default NAME beside --config.",
+    help="New or empty data folder. Default: NAME, next to the configuration file.",
 )
-@click.option(
-    "--redis", default="embedded", show_default=True, help="Its Redis, a URL or 'embedded'."
-)
-@click.option("--config", type=PATH, help="The file to write; by default NAME.toml.")
+@click.option("--redis", default="embedded", show_default=True, help="Redis URL, or 'embedded'.")
+@click.option("--config", type=PATH, help="Configuration file to write. Default: NAME.toml.")
 @dry_run_option
 @json_option
 def add(config: Path | None, dry_run: bool, as_json: bool, **options: Any) -> None:
@@ -54,4 +52,4 @@ def add(config: Path | None, dry_run: bool, as_json: bool, **options: Any) -> No
     if dry_run:
         click.echo("Nothing was changed.")
     else:
-        click.echo(f"{answer['config']} is written. Start it with:\n{answer['start']}")
+        click.echo(f"Wrote {answer['config']}. Start the agent with:\n{answer['start']}")

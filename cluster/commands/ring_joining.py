@@ -85,10 +85,12 @@ def _checked(document: dict[str, dict[str, Any]], file: Path) -> Config:
         made = parse(document, file.parent.absolute(), {})
         read_secrets(made.ring.secret_file)
     if file.exists():
-        raise CommandError(f"{file} exists already", "name another file with --config")
+        raise CommandError(f"{file} already exists", "choose a different file with --config")
     folder = made.agent.data_dir
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise CommandError(f"{folder} is not empty", "name an empty or new folder with --data-dir")
+        raise CommandError(
+            f"{folder} is not empty", "choose an empty or new folder with --data-dir"
+        )
     return made
 
 
@@ -101,9 +103,9 @@ def _ask(made: Config, seed: str) -> Roster:
         return unpack_roster(call_peer(seed, secrets, call, made.gossip.request_timeout_s))
     except ExchangeRefused as error:
         hints = {
-            "unreachable": "check that it runs, and that --seed is the URL that its peers call",
-            "unauthorized": "give the ring's own secret file with --secret-file",
-            "other_ring": "name the ring with --ring, and its number of shards with --shards",
+            "unreachable": "check that the agent is running and that --seed is its advertised URL",
+            "unauthorized": "pass this ring's secret file with --secret-file",
+            "other_ring": "check that --ring and --shards match the existing ring",
         }
         raise CommandError(f"{seed}: {error}", hints.get(error.reason, "")) from None
 
@@ -114,32 +116,34 @@ def _refuse(made: Config, roster: Roster) -> list[str]:
         if seat.name == made.name:
             gone = seat.status == Status.REMOVED
             raise CommandError(
-                f"agent {made.name!r} was removed from the ring, and can't return"
+                f"agent {made.name!r} was removed from the ring and cannot rejoin"
                 if gone
-                else f"the ring has an agent {made.name!r} already, at {seat.url}",
+                else f"agent {made.name!r} already exists at {seat.url}",
                 "choose another name",
             )
         if seat.url == made.advertise and seat.status != Status.REMOVED:
             raise CommandError(
-                f"--advertise: {seat.url} is the URL of agent {seat.name!r}", "choose another one"
+                f"--advertise: {seat.url} is the URL of agent {seat.name!r}", "choose another URL"
             )
-    return [f"{roster.sender.agent} answers, and knows the secret"]
+    return [f"{roster.sender.agent} is reachable and accepts the secret"]
 
 
 def _joining(roster: Roster, shards: int) -> list[str]:
     """Describe the join: how much the agent reads, and which agents it waits for."""
     says = [
-        f"{seat.name} can't be reached ({seat.contact}): joining waits for it or its removal."
-        " The new agent takes writes and reads everything from the others at once; until it has"
-        f" read {seat.name}'s own log its answers have no as_of for its region, and their"
-        " max_lag_ms is null"
+        (
+            f"{seat.name} is unreachable ({seat.contact}); joining completes when it recovers or is"
+            " removed. The new agent accepts writes and replicates from the other peers"
+            f" immediately. Until it has read the log of {seat.name}, responses have no as_of for"
+            " that region and max_lag_ms is null"
+        )
         for seat in roster.seats
         if seat.contact not in ("self", "ok") and seat.status != Status.REMOVED
     ]
     by_snapshot = roster.cells >= GossipSection().snapshot_cells_min
-    how = "by a snapshot, then row by row" if by_snapshot else "row by row"
-    each = " for each of its shards, by what the first one has," if shards > 1 else ""
-    return [*says, f"the new agent will read{each} {plural(roster.cells, 'cell')} {how}"]
+    how = "from a snapshot, then row by row" if by_snapshot else "row by row"
+    each = " per shard (estimated from shard 0)" if shards > 1 else ""
+    return [*says, f"the new agent will fetch {plural(roster.cells, 'cell')}{each} {how}"]
 
 
 def _write(file: Path, document: dict[str, dict[str, Any]]) -> None:
@@ -157,9 +161,11 @@ def _write(file: Path, document: dict[str, dict[str, Any]]) -> None:
             out.write(text)
         give(file, file.parent)
     except FileExistsError:
-        raise CommandError(f"{file} exists already", "name another file with --config") from None
+        raise CommandError(
+            f"{file} already exists", "choose a different file with --config"
+        ) from None
     except OSError as error:
-        raise CommandError(f"{file}: can't be written: {error.strerror}") from None
+        raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 
 def _shown(seat: Seat) -> dict[str, str]:

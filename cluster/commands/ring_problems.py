@@ -22,17 +22,17 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
     problems = [
         Problem(
             f"{name} is down",
-            "start its agent, or mend the link to it: it then catches up by itself. If it never"
-            f" returns: 'tallyring ring remove {name}'",
+            "start the agent or restore connectivity; it catches up automatically. If it is"
+            f" permanently lost, run 'tallyring ring remove {name}'",
         )
         for name in _silent(answer, "down")
     ]
     problems += [
         Problem(
-            f"{safe(answer['agent'])} and {safe(each['name'])} have different secrets, and refuse"
-            " each other",
-            "give both the same ring.secret: under 'secret', 'tallyring ring status' names the one"
-            " that an agent has. They then catch up by themselves",
+            f"{safe(answer['agent'])} and {safe(each['name'])} have different secrets and cannot"
+            " authenticate each other",
+            "install the same ring.secret on both; 'tallyring ring status' shows an agent's"
+            " secret ID. Replication resumes automatically",
         )
         for each in _peers(answer)
         if _has_other_secret(each)
@@ -40,7 +40,8 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
     problems += [
         Problem(
             f"{safe(each['name'])} was never reached",
-            f"check that it runs, and that {safe(answer['agent'])} can reach {safe(each['url'])}",
+            f"check that it is running and that {safe(answer['agent'])} can reach"
+            f" {safe(each['url'])}",
         )
         for each in _peers(answer)
         if not _met(each) and not is_new(each) and not _has_other_secret(each)
@@ -49,9 +50,10 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
     if seeds:
         problems.append(
             Problem(
-                f"{safe(answer['agent'])} is alone, and waits for its seeds: "
+                f"{safe(answer['agent'])} has no peers and is waiting for its seeds: "
                 + ", ".join(map(safe, seeds)),
-                "start them, or correct ring.seeds or ring.secret: they then join by themselves",
+                "start the seeds, or correct ring.seeds or the ring secret; agents join"
+                " automatically",
             )
         )
     problems += [Problem(safe(alarm)) for alarm in answer["alarms"]]
@@ -59,8 +61,8 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
     if answer["leaving"] is not None:
         problems.append(
             Problem(
-                "this agent is leaving the ring, and refuses writes",
-                "send writes to another one: it ends once the others have all its data",
+                "this agent is leaving the ring and rejects writes",
+                "send writes to another agent; this one exits after replicating its data",
             )
         )
     ranks = ranks_of(answer)
@@ -68,15 +70,15 @@ def wrong(answer: dict[str, Any]) -> list[Problem]:
         total = "" if ranks["to_fill"] is None else f", {ranks['filled']:,} of {ranks['to_fill']:,}"
         problems.append(
             Problem(
-                f"the region's ranks are being filled{total}: until then reads get a 503",
-                "wait, or read in another region",
+                f"the region's ranks are being rebuilt{total}; reads return 503 meanwhile",
+                "wait, or read from another region",
             )
         )
     elif not answer["alarms"] and (ranks["lag_ms"] or 0) > OLD_MS:
         problems.append(
             Problem(
                 f"the region's ranks are {lag_text(ranks['lag_ms'])} old",
-                "look at the load of its Redis, then at that of the agent",
+                "check the load on Redis, then on the agent",
             )
         )
     return problems
@@ -101,17 +103,17 @@ def told(answer: dict[str, Any]) -> list[Problem]:
 
 def under_way(answer: dict[str, Any]) -> list[str]:
     """The conditions that end without an operator."""
-    waits = [f"{name} has not answered for some seconds" for name in _silent(answer, "suspect")]
+    waits = [f"{name} has not responded for several seconds" for name in _silent(answer, "suspect")]
     waits += [
-        f"{safe(each['name'])} was not reached yet" for each in _peers(answer) if is_new(each)
+        f"{safe(each['name'])} has not been reached yet" for each in _peers(answer) if is_new(each)
     ]
     for each in _peers(answer):
         left = (each["contact"] or {}).get("rows_left")
         if left:
-            waits.append(f"{plural(left, 'row')} of {safe(each['name'])} are still to be read")
+            waits.append(f"{plural(left, 'row')} left to fetch from {safe(each['name'])}")
     waits += [f"{safe(new['name'])} is joining" for new in answer["joining"]]
     if not answer["identity"]["complete"] and not waits:
-        waits.append("this agent is still reading its peers' data")
+        waits.append("this agent is catching up with its peers")
     return waits
 
 

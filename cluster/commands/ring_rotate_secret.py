@@ -21,30 +21,32 @@ STEPS = ("add", "switch", "drop")
     "--secret-file",
     required=True,
     type=click.Path(path_type=Path, dir_okay=False),
-    help="The file of the ring's secrets on this machine.",
+    help="Path to the ring secret file on this machine.",
 )
 @click.option(
-    "--step", required=True, type=click.Choice(STEPS), help="The step: add, switch, then drop."
+    "--step",
+    required=True,
+    type=click.Choice(STEPS),
+    help="Step to run: add, then switch, then drop.",
 )
 @click.option(
     "--new-from",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="With add: a file that has the new secret; by default one is generated.",
+    help="For 'add': read the new secret from this file. Default: generate one.",
 )
 @click.option(
     "--to",
-    help="With switch: a secret's name, as add shows it; by default the one that add has added.",
+    help="For 'switch': ID of the secret to sign with. Default: the newly added secret.",
 )
 @dry_run_option
 @api_options
 def rotate_secret(
     api: Api, secret_file: Path, step: str, new_from: Path | None, to: str | None, dry_run: bool
 ) -> None:
-    """Change the ring's secret on this machine in three steps, while the agents run.
+    """Rotate the ring secret on this machine in three steps, without downtime.
 
-    Do each step on every machine before the next one; a repeated step changes nothing. 'drop' asks
-    the agent at --url whether every agent that it reaches knows the new secret, and refuses if one
-    does not.
+    Complete each step on every machine before starting the next. Steps are safe to repeat. 'drop'
+    fails unless all reachable peers of the agent at --url have the new secret.
     """
     from cluster.commands.secret_rotation import rotate
 
@@ -53,10 +55,10 @@ def rotate_secret(
 
 
 def _text(answer: dict[str, Any]) -> str:
-    would = "would hold" if answer["dry_run"] else "holds"
+    would = "would sign" if answer["dry_run"] else "signs"
     first, *more = answer["after"]
     others = f", and accepts {', '.join(more)}" if more else ""
-    lines = [f"{answer['secret_file']} {would}: signs with {first}{others}", *answer["says"]]
+    lines = [f"{answer['secret_file']}: {would} with {first}{others}", *answer["says"]]
     if answer["dry_run"]:
         lines.append("Nothing was changed.")
     return "\n".join(lines)

@@ -34,18 +34,17 @@ if TYPE_CHECKING:
 @dry_run_option
 @json_option
 def split(config_file: Path, dry_run: bool, as_json: bool) -> None:
-    """Make the databases of twice as many shards, while the agents of this machine are stopped.
+    """Double the number of shards while this machine's agents are stopped.
 
-    First double `ring.shards` in the configuration. Each new shard begins with a copy of the one
-    that had its members, and drops the others'. The old files stay, and so do shards that are there
-    already: the command can be repeated.
+    Double ring.shards in the configuration first. Each new shard copies its members from its parent
+    shard. Old files and existing shards are kept, so the command is safe to repeat.
     """
     from agent.config import load
 
     with file_errors():
         config = load(config_file)
         if config.ring.shards == 1:
-            raise CommandError("ring.shards is 1", "set it to twice what the ring has now")
+            raise CommandError("ring.shards is 1", "set it to twice the current number of shards")
         half = config.ring.shards // 2
         made: dict[int, int] = {}
         for old in sorted({shard % half for shard in config.served}):
@@ -55,7 +54,7 @@ def split(config_file: Path, dry_run: bool, as_json: bool) -> None:
         return
     for shard in config.served:
         cells = made.get(shard)
-        has = "is there already" if cells is None else f"has {plural(cells, 'cell')}"
+        has = "already exists" if cells is None else f"has {plural(cells, 'cell')}"
         click.echo(f"shard {shard} of {2 * half} {has}")
     if not made:
         click.echo("Start the agents again. To split further, double ring.shards first.")
@@ -82,15 +81,17 @@ def _split_one(config: Config, old: int, half: int, *, dry_run: bool) -> dict[in
             missing.append(owner)
         elif lacks_writes(there / DATABASE, database):
             raise CommandError(
-                f"{there} lacks writes that {database} has: it was made before them",
-                f"move {there} away, and repeat this command",
+                f"{there} is out of date: it lacks writes stored in {database}",
+                f"move {there} aside and run this command again",
             )
     if not missing:
         return {}
     if not database.exists():  # or its lock would leave an empty folder
-        raise CommandError(f"{database}: there is no such file", "double ring.shards once")
+        raise CommandError(
+            f"{database}: no such file", "set ring.shards to twice the current number of shards"
+        )
     with (
-        locked(folder, "an agent is running on it: stop it first"),
+        locked(folder, "in use by a running agent; stop it first"),
         progress_bar() as report,
         tempfile.TemporaryDirectory(prefix="split-", dir=folder) as place,
     ):

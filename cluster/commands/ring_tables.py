@@ -10,7 +10,7 @@ from cluster.commands.terminal import Table, lag_text, plural, safe
 
 IMPOSSIBLE_SHOWN_MAX = 20
 HISTORY_S = 60  # an error is hidden once contact has worked for so long
-COLUMNS = ("agent", "region", "state", ">lag", ">to send", "version", "read to", ">incs", ">boot")
+COLUMNS = ("agent", "region", "state", ">lag", ">to send", "version", "cursor", ">incs", ">boot")
 COLUMNS_MIN = 4
 
 
@@ -29,7 +29,7 @@ def verdict(answer: dict[str, Any], width: int | None = None) -> str:
             line = line[: max(0, width - len(more) - 1)] + "…"
         return line + more
     waits = under_way(answer)
-    return f"{agents}; {'; '.join(waits)}" if waits else f"{agents}, all in step"
+    return f"{agents}; {'; '.join(waits)}" if waits else f"{agents}, all in sync"
 
 
 def whole_ring(answer: dict[str, Any], width: int) -> list[str]:
@@ -124,7 +124,7 @@ def _lines(answer: dict[str, Any]) -> list[str]:
         lines.append(f"the next write starts a new incarnation: {safe(me['burnt'])}")
     if not me["complete"]:
         unread = ", ".join(map(safe, me["unread"])) or "no agent"
-        lines.append(f"not caught up yet; still reading: {unread}")
+        lines.append(f"not caught up yet; fetching from: {unread}")
     lines += _finals(answer["finals"])
     if answer["leaving"] is not None:
         lines.append(leaving_line(answer["leaving"]))
@@ -143,9 +143,11 @@ def _age(ranks: dict[str, Any]) -> str:
 def _impossible(values: list[dict[str, Any]]) -> list[str]:
     """The values that were set aside, and the agents that sent them."""
     lines = [
-        f"set aside, never counted: {value['value'][0]} as {value['kind']} of"
-        f" {safe(value['member'])!r} in {safe(value['board'])!r},"
-        f" sent by {safe(value['sent_by'] or 'an agent')}"
+        (
+            f"quarantined, never counted: {value['value'][0]} as {value['kind']} of"
+            f" {safe(value['member'])!r} in {safe(value['board'])!r}, sent by"
+            f" {safe(value['sent_by'] or 'an agent')}"
+        )
         + (f", written by {safe(value['written_by'])}" if value["written_by"] else "")
         for value in values[:IMPOSSIBLE_SHOWN_MAX]
     ]
@@ -163,9 +165,9 @@ def _finals(finals: dict[str, Any]) -> list[str]:
             f" {waits or 'no agent'}"
         )
     if finals["fetching"]:
-        lines.append(f"the rows of {plural(finals['fetching'], 'final')} are being fetched")
+        lines.append(f"fetching the final standings of {plural(finals['fetching'], 'window')}")
     if finals["late"]:
-        lines.append(f"{plural(finals['late'], 'final')} with late changes")
+        lines.append(f"{plural(finals['late'], 'window')} changed after certification")
     if finals["trouble"]:
         lines.append(f"certification is waiting: {safe(finals['trouble'])}")
     return lines
@@ -174,8 +176,8 @@ def _finals(finals: dict[str, Any]) -> list[str]:
 def _left(progress: dict[str, Any]) -> str:
     """The remaining rows, and the rate at which they are read."""
     speed = progress["rows_per_s"]
-    rate = f" ({speed:,.0f} a second)" if speed else ""
-    return f"{plural(progress['rows_left'], 'row')}{rate} still"
+    rate = f" ({speed:,.0f}/s)" if speed else ""
+    return f"{plural(progress['rows_left'], 'row')}{rate} left"
 
 
 def _of_member(member: dict[str, Any]) -> list[str]:
@@ -207,7 +209,7 @@ def leaving_line(leaving: dict[str, Any]) -> str:
     waits = ", ".join(
         f"{safe(wait['name'])} (" + _rows(wait["rows"]) + ")" for wait in leaving["waits_for"]
     )
-    return f"leaving: {leaving['phase']}" + (f", waits for {waits}" if waits else "")
+    return f"leaving: {leaving['phase']}" + (f", waiting for {waits}" if waits else "")
 
 
 def _rows(rows: int | None) -> str:

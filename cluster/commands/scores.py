@@ -23,10 +23,8 @@ NUMBERS = {"ignore_unknown_options": True}
 @click.argument("board")
 @click.argument("member")
 @click.argument("amount", type=int)
-@click.option("--at", help="Time of the event: RFC 3339. Default: now.")
-@click.option(
-    "--key", help="Idempotency key: the entry counts once, however often it is sent. Needs --at."
-)
+@click.option("--at", help="Event time (RFC 3339). Default: now.")
+@click.option("--key", help="Idempotency key, so that retries count once. Requires --at.")
 @api_options
 def add(api: Api, board: str, member: str, amount: int, at: str | None, key: str | None) -> None:
     """Add AMOUNT, which may be negative, to MEMBER on a 'sum', 'mean' or 'trend' BOARD."""
@@ -41,9 +39,9 @@ def add(api: Api, board: str, member: str, amount: int, at: str | None, key: str
 @click.argument("board")
 @click.argument("member")
 @click.argument("value", type=int)
-@click.option("--at", help="Time of the event: RFC 3339. Default: now.")
-@click.option("--data", help="JSON, up to 1 KiB, shown with the score.")
-@click.option("--key", help="Key of the result, on a board that keeps results. Needs --at.")
+@click.option("--at", help="Event time (RFC 3339). Default: now.")
+@click.option("--data", help="JSON to store with the score (up to 1 KiB).")
+@click.option("--key", help="Result key, for boards that store results. Requires --at.")
 @api_options
 def score(
     api: Api,
@@ -59,7 +57,7 @@ def score(
         parsed = None if data is None else json.loads(data)
     except ValueError as error:
         raise CommandError(
-            f"--data: not JSON: {error}", "quote text twice: --data '\"text\"'"
+            f"--data: not JSON: {error}", "strings need JSON quotes: --data '\"text\"'"
         ) from None
     _write(api, board, {"member": member, "score": value, "at": at, "data": parsed, "key": key})
 
@@ -78,26 +76,33 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     late = f"; late for {', '.join(one['late'])}" if one.get("late") else ""
     if one.get("superseded"):
         late += f"; a better or newer entry counts for {', '.join(one['superseded'])}"
-    before = f"; counted before, at {one['counted_at']}" if one.get("duplicate") else ""
+    before = f"; duplicate, first counted at {one['counted_at']}" if one.get("duplicate") else ""
     api.show(answer, lambda: f"{safe(one['member'])}: {shown or 'no score'}{rank}{late}{before}")
 
 
-WINDOW = click.option("--window", help="Its name (the open one) or id. Default: the first one.")
+WINDOW = click.option(
+    "--window",
+    help="Window ID, or a name for the current window. Default: the board's first window.",
+)
 
 
 @click.command(epilog="Example: tallyring top trophies --window day --live")
 @click.argument("board")
 @WINDOW
-@click.option("--limit", default=10, show_default=True, type=click.IntRange(1, 1000))
-@click.option("--offset", default=0, show_default=True, type=click.IntRange(0))
-@click.option("--live", is_flag=True, help="Keep running, and show the top whenever it changes.")
+@click.option(
+    "--limit", default=10, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
+@click.option(
+    "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
+)
+@click.option("--live", is_flag=True, help="Stream updates until Ctrl-C.")
 @api_options
 def top(api: Api, board: str, window: str | None, limit: int, offset: int, live: bool) -> None:
-    """Show the top of BOARD."""
+    """Show the top-ranked members of BOARD."""
     path = f"/v1/boards/{segment(board)}"
     if live:
         if offset:
-            raise CommandError("--offset can't be used with --live, which shows the top")
+            raise CommandError("--offset cannot be used with --live")
         _follow(api, board, f"{path}/live", {"window": window, "limit": limit})
         return
     answer = api.get(f"{path}/entries", window=window, limit=limit, offset=offset)
@@ -131,13 +136,19 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
 @click.argument("board")
 @click.argument("member")
 @WINDOW
-@click.option("--neighbors", default=2, show_default=True, type=click.IntRange(0, 100))
-@click.option("--previous", is_flag=True, help="Also its rank in the window before.")
+@click.option(
+    "--neighbors",
+    default=2,
+    show_default=True,
+    type=click.IntRange(0, 100),
+    help="Neighbors on each side.",
+)
+@click.option("--previous", is_flag=True, help="Include the rank in the previous window.")
 @api_options
 def rank(
     api: Api, board: str, member: str, window: str | None, neighbors: int, previous: bool
 ) -> None:
-    """Show MEMBER's rank on BOARD, and its neighbours."""
+    """Show MEMBER's rank and neighbors on BOARD."""
     path = f"/v1/boards/{segment(board)}/entries/{segment(member)}"
     answer = api.get(
         path, window=window, neighbors=neighbors, previous="true" if previous else None
@@ -149,7 +160,7 @@ def rank(
     if previous:
         before = answer["previous"]
         title += (
-            ", not ranked in the window before"
+            ", not ranked in the previous window"
             if before is None
             else f", {before['rank']} of {before['total']} in {before['window']}"
         )
@@ -160,10 +171,10 @@ def rank(
 
 @click.command(epilog="Example: tallyring counter visits --by 2")
 @click.argument("name")
-@click.option("--by", type=int, help="How much; may be negative.")
+@click.option("--by", type=int, help="Amount to add; may be negative.")
 @api_options
 def counter(api: Api, name: str, by: int | None) -> None:
-    """Show the counter NAME, or with --by add to it first."""
+    """Read counter NAME, or increment it with --by."""
     path = f"/v1/counters/{segment(name)}"
     answer = api.get(path) if by is None else api.send("POST", path, {"by": by})
     api.show(answer, lambda: f"{safe(answer['name'])}: {answer['value']}")

@@ -71,11 +71,11 @@ def _steps(
     if step == "add":
         return _add(now, new_from)
     if new_from is not None:
-        raise CommandError(f"--new-from: goes with --step add, not with {step}")
+        raise CommandError(f"--new-from requires --step add, not {step}")
     if step == "switch":
         return _switch(now, to)
     if len(now.secrets) == 1:
-        return now, ["the file holds one secret; there is nothing to drop"]
+        return now, ["the file contains one secret; there is nothing to drop"]
     return SecretFile(now.secrets[:1], None), _known_by_all(api, now.names()[0])
 
 
@@ -84,23 +84,23 @@ def _add(now: SecretFile, new_from: Path | None) -> tuple[SecretFile, list[str]]
         new, says = random_secrets.token_hex(32).encode(), []
         if now.new is not None:
             return now, [
-                f"the file holds the new secret {name_of_secret(now.new)} already",
+                f"the file already contains the new secret {name_of_secret(now.new)}",
                 _next(now),
             ]
     else:
         new = _new_in(new_from, now)
         says = [f"the new secret {name_of_secret(new)} is from {new_from}"]
         if new in now.secrets and (now.new is not None or len(now.secrets) == 1):
-            return now, [f"the file holds the secret {name_of_secret(new)} of {new_from} already"]
+            return now, [f"the file already contains secret {name_of_secret(new)} from {new_from}"]
     if len(now.secrets) > 1 and new not in now.secrets:
         raise CommandError(
-            f"the file holds a second secret already: {_names(now)}",
+            f"the file already contains a second secret: {_names(now)}",
             "finish with --step switch and --step drop first; --step drop alone keeps the first",
         )
     after = SecretFile(tuple(dict.fromkeys((*now.secrets, new))), new)
     return after, [
         *says,
-        "copy this file to every machine, whole (or there: --step add --new-from FILE)",
+        "copy this file to every machine, or run --step add --new-from FILE on each",
         _next(after),
     ]
 
@@ -118,35 +118,35 @@ def _new_in(path: Path, mine: SecretFile) -> bytes:
     if there.secrets[0] in unknown or len(unknown) == 1:
         return unknown[0]
     raise CommandError(
-        f"--new-from: {path} does not say which of its secrets is new: {_names(there)}",
-        "--step add there says it, with the file of the new one as --new-from",
+        f"--new-from: {path} does not mark a secret as new: {_names(there)}",
+        "mark it by running --step add on that file, with the new secret in --new-from",
     )
 
 
 def _switch(now: SecretFile, to: str | None) -> tuple[SecretFile, list[str]]:
     if to is None and len(now.secrets) == 1:
-        raise CommandError("there is no second secret to switch to", "begin with --step add")
+        raise CommandError("there is no second secret to switch to", "run --step add first")
     new = now.new if to is None else now.named(to)
     if new is None and to is None:
         raise CommandError(
-            f"the file does not say which of its secrets is new: {_names(now)}",
-            "--to NAME: the name that --step add showed",
+            f"the file does not mark a secret as new: {_names(now)}",
+            "pass the secret ID printed by --step add as --to",
         )
     if new is None:
         raise CommandError(
-            f"--to: the file holds no secret {to}", f"it holds {', '.join(now.names())}"
+            f"--to: the file contains no secret {to}", f"it contains {', '.join(now.names())}"
         )
     if new == now.secrets[0]:
-        return now, [f"it signs with {name_of_secret(new)} already", _DROP]
+        return now, [f"already signing with {name_of_secret(new)}", _DROP]
     after = (new, *(secret for secret in now.secrets if secret != new))
     return SecretFile(after, new), [_DROP]
 
 
-_DROP = "do this on every machine; then, on each: --step drop"
+_DROP = "repeat on every machine, then run --step drop on each"
 
 
 def _next(now: SecretFile) -> str:
-    return _DROP if now.new == now.secrets[0] else "then, on each: --step switch"
+    return _DROP if now.new == now.secrets[0] else "then run --step switch on each machine"
 
 
 def _names(held: SecretFile) -> str:
@@ -159,8 +159,8 @@ def _known_by_all(api: Api, name: str) -> list[str]:
     answer = api.get("/v1/ring")
     if name not in answer["identity"]["secrets"]:
         raise CommandError(
-            f"the agent at {api.url} does not know this file's first secret",
-            "its ring.secret_file is another file, or it has not read it again yet",
+            f"the agent at {api.url} has not loaded this file's first secret",
+            "it uses a different ring.secret_file or has not reloaded the file yet",
         )
     unknowing, away = [], []
     for member in answer["members"]:
@@ -174,12 +174,12 @@ def _known_by_all(api: Api, name: str) -> list[str]:
     if unknowing:
         who = ", ".join(unknowing)
         raise CommandError(
-            f"{who}: has not proven itself with the new secret {name} yet",
-            "--step add and --step switch there (and switch here) first; an exchange later it has",
+            f"{who}: has not authenticated with the new secret {name} yet",
+            "run --step add and --step switch on every machine, then wait for the next exchange",
         )
     return [
-        *(f"{who} can't be asked: give it the new file before it starts" for who in away),
-        "do this on every machine; the old secret is of no use then",
+        *(f"{who} is unreachable: install the new file before starting it" for who in away),
+        "repeat on every machine to revoke the old secret",
     ]
 
 

@@ -39,50 +39,56 @@ def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozense
     unknown = sorted(letters - RULES.keys())
     if unknown:
         known = ", ".join(RULES)
-        raise click.BadParameter(f"no rule is called {unknown[0]}; there are {known}", ctx, param)
+        raise click.BadParameter(f"unknown rule {unknown[0]}; choose from {known}", ctx, param)
     return letters
 
 
 @click.command(
-    short_help="Simulate the protocol in virtual time, with faults, and check it.",
+    short_help="Run deterministic protocol simulations with faults.",
     epilog="Example: tallyring simulate --seed 7 --trace",
 )
-@click.option("--seed", type=int, help="The first run's seed. Default with --soak: 0.")
-@click.option("--runs", default=1, show_default=True, type=click.IntRange(1), help="How many.")
-@click.option("--steps", default=STEPS, show_default=True, type=click.IntRange(1))
-@click.option("--agents", type=click.IntRange(2, 16), help="Agents. Default: the seed decides.")
+@click.option("--seed", type=int, help="Seed of the first run. Default with --soak: 0.")
+@click.option(
+    "--runs", default=1, show_default=True, type=click.IntRange(1), help="Number of runs."
+)
+@click.option(
+    "--steps", default=STEPS, show_default=True, type=click.IntRange(1), help="Steps per run."
+)
+@click.option(
+    "--agents", type=click.IntRange(2, 16), help="Number of agents. Default: derived from the seed."
+)
 @click.option(
     "--theme",
     type=click.Choice(THEMES),
-    help="The main subject of a run. Default: the seed decides.",
+    help="Scenario to emphasize. Default: derived from the seed.",
 )
 @click.option(
     "--omit",
     default="",
     callback=_letters,
     metavar="RULE[,RULE]",
-    help="Rules of the protocol to leave out.",
+    help="Protocol rules to disable.",
 )
 @click.option(
     "--store",
     type=click.Choice(["memory", "sqlite"]),
     default="memory",
     show_default=True,
-    help="What agents write to: memory, or their own store's files.",
+    help="Storage backend for the simulated agents.",
 )
 @click.option("--shrink", is_flag=True, help="Reduce a failing run to its shortest script.")
-@click.option("--trace", is_flag=True, help="Also print every event.")
+@click.option("--trace", is_flag=True, help="Print every event.")
 @click.option(
     "--soak",
     type=click.FloatRange(0, min_open=True),
     metavar="MINUTES",
-    help="Run seeds until time is up.",
+    help="Run consecutive seeds for this long.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, **how: Any) -> None:
-    """Run the real protocol in virtual time, with faults, and check the totals.
+    """Run the protocol in virtual time with injected faults, and verify the totals.
 
-    A seed always gives the same run. The exit code is 0 only if every run was right.
+    Runs are deterministic for a given seed. Exits with 0 only if every run passes.
     """
     import structlog
 
@@ -94,9 +100,9 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
     if soak is not None:
         _soak(soak, seed or 0, as_json=as_json)
     if seed is None:
-        raise click.UsageError("--seed is missing (or --soak MINUTES)")
+        raise click.UsageError("--seed or --soak is required")
     if how["omit"] and how["store"] == "sqlite":
-        raise click.UsageError("--omit needs --store memory: the store itself keeps the rules")
+        raise click.UsageError("--omit requires --store memory")
     reports = [run_simulation(number, **how) for number in range(seed, seed + runs)]
     failed = [report for report in reports if not report.ok]
     faults: Counter[str] = Counter()
@@ -113,7 +119,7 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
         _show_faults(f"{plural(runs, 'run')} from seed {seed}", faults)
         for report in failed:
             _show_failed(report)
-        click.echo(f"right: {runs - len(failed):,} of {plural(runs, 'run')}")
+        click.echo(f"passed: {runs - len(failed):,} of {plural(runs, 'run')}")
         if how["omit"] and not failed:
             seeds = "this seed does" if runs == 1 else "these seeds do"
             click.echo(f"{seeds} not need rule {', '.join(sorted(how['omit']))}")
@@ -142,7 +148,7 @@ def _soak(minutes: float, first: int, *, as_json: bool) -> None:
         click.echo(json.dumps(document))
     else:
         _show_faults(f"{plural(total.runs, 'run')} from seed {first}", total.faults)
-        click.echo(f"right: {total.runs - len(total.failed):,} of {plural(total.runs, 'run')}")
+        click.echo(f"passed: {total.runs - len(total.failed):,} of {plural(total.runs, 'run')}")
     raise SystemExit(1 if total.failed else 0)
 
 
@@ -162,7 +168,7 @@ def _document(runs: int, faults: Counter[str], failed: list[Report]) -> dict[str
 
 
 def _show_faults(title: str, faults: Counter[str]) -> None:
-    made = Table("fault", ">times", title=title)
+    made = Table("fault", ">count", title=title)
     for name, count in sorted(faults.items()):
         made.add_row(name, f"{count:,}")
     show_table(made)

@@ -30,32 +30,36 @@ class Number(click.ParamType[int]):
         except (ValueError, OverflowError):
             number = 0
         if number <= 0:
-            self.fail(f"{text!r} is not a number above 0, like 800k or 25M", param, ctx)
+            self.fail(f"{text!r} is not a positive number such as 800k or 25M", param, ctx)
         return number
 
 
 @click.command(epilog="Example: tallyring size --players 25M --matches 10 --boards 3")
-@click.option("--players", type=Number(), required=True, help="Players a day, like 800k or 25M.")
+@click.option(
+    "--players", type=Number(), required=True, help="Daily active players, for example 800k or 25M."
+)
 @click.option(
     "--matches",
     type=click.FloatRange(0, min_open=True),
     default=10.0,
     show_default=True,
-    help="Results of a player a day.",
+    help="Results per player per day.",
 )
 @click.option(
     "--boards",
     type=click.IntRange(1, 100),
     default=3,
     show_default=True,
-    help="In how many rankings a result counts: a day's, a week's, a season's.",
+    help="Rankings updated per result, for example 3 for daily, weekly and season.",
 )
-@click.option("--regions", type=click.IntRange(1, 64), default=3, show_default=True)
+@click.option(
+    "--regions", type=click.IntRange(1, 64), default=3, show_default=True, help="Number of regions."
+)
 @json_option
 def size(players: int, matches: float, boards: int, regions: int, as_json: bool) -> None:
-    """Calculate how many shards, machines and how much memory each region needs.
+    """Estimate the shards, machines and memory needed per region.
 
-    docs/sizing.md says what this is based on.
+    See docs/operations/sizing.md for the assumptions.
     """
     try:
         found = size_of(players, matches, boards, regions)
@@ -74,18 +78,19 @@ def size(players: int, matches: float, boards: int, regions: int, as_json: bool)
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
         say(f"{name} {_waits(wait_ms(found, load))}.")
     what, times = found.full_first
-    say(f"Full first: {what}, at {times:.1f} times the peak.")
+    what = what.replace("the processes of the shards", "shard CPU")  # --json keeps the old value
+    say(f"First bottleneck: {what}, at {times:.1f} times the peak.")
 
 
 def rows_of(found: Size) -> list[tuple[str, str]]:
     """The size as rows of a table."""
     return [
-        ("results a second at the peak, all regions", f"{found.results_a_s:,.0f}"),
+        ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
         ("shards", str(found.shards)),
         ("machines with 8 cores and 64 GB", str(found.machines)),
         ("Redis", plural(found.redis_servers, "server")),
-        ("memory of Redis", gigabytes(found.redis_bytes)),
-        ("memory of the agents", gigabytes(found.agents_bytes)),
+        ("Redis memory", gigabytes(found.redis_bytes)),
+        ("agent memory", gigabytes(found.agents_bytes)),
         ("disk", gigabytes(found.disk_bytes)),
     ]
 
@@ -97,5 +102,5 @@ def gigabytes(size: int) -> str:
 
 def _waits(ms: float | None) -> str:
     if ms is None:
-        return "the queues only grow: results are refused with 'busy', and sent again"
-    return f"99 % of the results wait less than {max(1, round(ms))} ms for their turn"
+        return "the agents are overloaded: writes are rejected with 'busy' and must be retried"
+    return f"p99 queueing delay is under {max(1, round(ms))} ms"

@@ -24,7 +24,7 @@ from cluster.commands.terminal import (
 )
 
 SILENCE_S = 5.0  # an agent that takes longer is as good as down
-START = "start it with 'tallyring agent --config FILE'; its log says why it has ended"
+START = "start it with 'tallyring agent --config FILE'; check its log for the cause"
 
 
 @click.command(epilog="Example: tallyring status --url http://eu:7401 --url http://us:7401")
@@ -34,22 +34,22 @@ START = "start it with 'tallyring agent --config FILE'; its log says why it has 
     multiple=True,
     envvar="TALLYRING_URL",
     show_envvar=True,
-    help=f"An agent's URL; give several to ask them all. Default: {DEFAULT_URL}.",
+    help=f"Agent URL; can be repeated. Default: {DEFAULT_URL}.",
 )
 @click.option(
     "--config",
     "config_file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="An agent's TOML file: ask it, and if it is down the seeds in the file.",
+    help="Query the agent in this configuration file, or its seeds if it is down.",
 )
 @token_option
 @json_option
 def status(
     urls: tuple[str, ...], config_file: Path | None, token: str | None, as_json: bool
 ) -> None:
-    """Say whether all is well; if not, what is wrong and what to do.
+    """Check ring health and suggest fixes.
 
-    The exit code is 0 if nothing is wrong, 1 if something is, and 2 if no agent could be asked.
+    Exits with 0 if the ring is healthy, 1 if it has problems, and 2 if no agent can be queried.
     """
     named, seeds = list(urls), list[str]()
     if config_file is not None:
@@ -106,7 +106,7 @@ def _no_answer(silent: dict[str, CommandError]) -> CheckError:
     if "code" in first.document:  # an agent is there, and refuses
         return CheckError.of(first)
     hints = dict.fromkeys(filter(None, map(_hint, silent.values())))
-    others = "to ask the other agents of its ring: --url for each, or --config FILE"
+    others = "to query other agents, repeat --url or pass --config FILE"
     return CheckError(
         "; ".join(error.message for error in silent.values()),
         "; ".join([*hints, others]),
@@ -145,12 +145,12 @@ def _show(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
             if problem.do:
                 say(f"  {problem.do}")
     elif waits := under_way(answer):
-        say(f"Nothing to do yet: {'; '.join(waits)}")
+        say(f"In progress: {'; '.join(waits)}")
     else:
         regions = {each["region"] for each in answer["members"] if each["status"] not in GONE}
         ages = [age for its in answers.values() if (age := ranks_of(its)["lag_ms"]) is not None]
         ranks = f", ranks {lag_text(max(ages))} old" if ages else ", rank age unknown"
-        say(f"All is well: {plural(len(regions), 'region')} in step{ranks}")
+        say(f"Healthy: {plural(len(regions), 'region')} in sync{ranks}")
     click.echo()
     for line in agents(answer, terminal_width(), COLUMNS_MIN):
         click.echo(line)

@@ -26,10 +26,10 @@ config_option = click.option(
     "config_file",
     required=True,
     type=click.Path(path_type=Path, dir_okay=False),
-    help="The agent's TOML file.",
+    help="Agent configuration file (TOML).",
 )
 dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="Say what would happen, and change nothing."
+    "--dry-run", is_flag=True, help="Preview the change without applying it."
 )
 
 

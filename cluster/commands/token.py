@@ -25,25 +25,25 @@ GLOB = re.compile(r"[a-z0-9._*?\[\]!-]{1,64}")
     multiple=True,
     required=True,
     type=click.Choice(SCOPES),
-    help="What the token allows; can be repeated.",
+    help="Permission to grant; can be repeated.",
 )
 @click.option(
     "--boards",
     default="*",
-    help="A pattern for the names of boards, such as 'eu-*'. Default: all boards.",
+    help="Glob of permitted board names, for example 'eu-*'. Default: all boards.",
 )
 def token(name: str, scopes: tuple[str, ...], boards: str) -> None:
-    """Create a token called NAME, and print its lines for the agent's tokens file.
+    """Create an API token called NAME and print its tokens file entry.
 
-    The lines go to standard output, so that '>> tokens.toml' adds them. The token itself goes to
-    standard error, this once: the file holds only its hash.
+    The entry goes to standard output; append it with '>> tokens.toml'. The token is printed once,
+    to standard error. The file stores only its hash.
     """
     if not name.isprintable() or not 0 < len(name) <= NAME_CHARACTERS_MAX:
-        raise CommandError(f"NAME: 1 to {NAME_CHARACTERS_MAX} printable characters are needed")
+        raise CommandError(f"NAME: must be 1 to {NAME_CHARACTERS_MAX} printable characters")
     if not GLOB.fullmatch(boards):
         raise CommandError(
-            f"--boards: {boards!r} matches no board",
-            "names of boards hold a-z 0-9 . _ -, and a glob also * and ?, as in 'eu-*'",
+            f"--boards: {boards!r} is not a valid board pattern",
+            "use a-z 0-9 . _ - and the wildcards * and ?, for example 'eu-*'",
         )
     made = secrets.token_urlsafe(TOKEN_BYTES)
     fields = {
@@ -54,4 +54,4 @@ def token(name: str, scopes: tuple[str, ...], boards: str) -> None:
     }
     lines = (f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in fields.items())
     click.echo("\n".join(("\n[[token]]", *lines)))  # at once: an agent may read the file meanwhile
-    click.echo(f"the token, shown only now: {made}", err=True)
+    click.echo(f"token (shown only once): {made}", err=True)

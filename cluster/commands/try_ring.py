@@ -25,23 +25,23 @@ if TYPE_CHECKING:
     "--keep",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Keep configuration and data in this new folder, to go on later.",
+    help="Keep configuration and data in this new folder for later use.",
 )
-@click.option("--no-browser", is_flag=True, help="Only print the console's address.")
+@click.option("--no-browser", is_flag=True, help="Print the console URL without opening a browser.")
 def try_ring(folder: Path | None, no_browser: bool) -> None:
-    """Start two regions on this machine with a small living game, and print lines to try.
+    """Start two local regions with a sample game, and print commands to try.
 
-    Each region gets an agent and a Valkey. Ctrl-C ends and removes all of it.
+    Each region runs an agent and Valkey. Ctrl-C stops them and, without --keep, deletes their data.
     """
     if folder is not None and folder.exists() and any(folder.iterdir()):
         raise CommandError(f"--keep: {folder} is not empty", _how_to_go_on(folder))
-    click.echo("Starting two regions, which takes some seconds ...")
+    click.echo("Starting two regions; this takes a few seconds ...")
     _run(folder, browser=not no_browser)
     click.echo()
     if folder is None:
-        click.echo("Both regions have ended, and their files are removed.")
+        click.echo("Both regions have stopped and their files were removed.")
     else:
-        click.echo(f"Both regions have ended. {_how_to_go_on(folder)}")
+        click.echo(f"Both regions have stopped. {_how_to_go_on(folder)}")
 
 
 def _run(folder: Path | None, *, browser: bool) -> None:
@@ -77,10 +77,10 @@ def _first_steps(ring: LocalRing, folder: Path | None) -> str:
     python = typed("python") if find_spec("tallyring") else "python3"
     rest = "removes" if folder is None else "keeps"
     taken = [str(port) for name, port in PORTS.items() if ring[name].port != port]
-    others = f"Another program has port {' and '.join(taken)}.\n" if taken else ""
+    others = f"Another program is using port {' and '.join(taken)}.\n" if taken else ""
     return f"""
 {others}Two regions are running, eu and us. Players win matches and like clips in both.
-Look at them:
+Open the console:
 
   {eu}/
 
@@ -91,17 +91,17 @@ Write in one region, read in the other, write with the Python client:
   {python} -c 'from tallyring import Client; print(Client(
     ["{eu}"]).add("trophies", "ann", 30))'
 
-To kill the region us, which comes back after a while:  kill -9 {process.pid if process else ""}
-Ctrl-C ends both regions and {rest} their files."""
+To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}
+Ctrl-C stops both regions and {rest} their files."""
 
 
 def _how_to_go_on(folder: Path) -> str:
     """What to do with a folder that holds something."""
     configs = sorted(folder.glob("*/agent.toml"))
     if not configs:
-        return "Name a new folder."
+        return "Choose a new folder."
     starts = [f"  {typed('tallyring')} agent --config {shlex.quote(str(c))}" for c in configs]
-    return "\n".join(["To go on, start each agent in a terminal of its own:", *starts])
+    return "\n".join(["To resume, start each agent in a separate terminal:", *starts])
 
 
 def _open(url: str) -> None:

@@ -170,7 +170,7 @@ async def run(
     expectation = Expectation(workload.boards)
     say(f"starting an agent in each region: {', '.join(workload.regions)}")
     if len(workload.regions) == 1:
-        say("one region has no link to cut: this run only checks its scores and ranks")
+        say("a single region cannot be partitioned; checking only scores and ranks")
     settings: dict[str, dict[str, Any]] = {**SETTINGS}
     if workload.pace is not None:
         settings |= MANUAL
@@ -223,7 +223,7 @@ async def _check(
     report_check: ReportCheck | None,
 ) -> None:
     """Compare every score, actor and final in every region."""
-    say("checking every score, rank and certified final in every region, over HTTP and in Redis")
+    say("checking scores, ranks and final standings in every region, over HTTP and in Redis")
     began, agents = time.monotonic(), ring.agents.values()
     try:
         async with asyncio.TaskGroup() as group:
@@ -343,7 +343,7 @@ class _CutScenario:
     async def _cut(self) -> None:
         """Cut the victim off, once every region has seen the likes from before."""
         await until_included(self._ring.agents.values(), self._liked_ms)
-        self._say(f"cutting {self.victim} off; it still accepts writes")
+        self._say(f"partitioning {self.victim}; it still accepts writes")
         self._ring.cut_off(self.victim)
         self.result.cut.region = self.victim
         self.result.cut.seconds = -time.monotonic()
@@ -365,8 +365,8 @@ class _CutScenario:
         cut.rows_written += self.progress.rows_by_region[self.victim]
         cut.refused_connections, cut.refused_bytes = self._ring.refused
         self._say(
-            f"healing {self.victim} after {cut.seconds:.1f} s; it accepted"
-            f" {cut.rows_written:,} rows, and {cut.refused_bytes:,} bytes were refused"
+            f"reconnecting {self.victim} after {cut.seconds:.1f} s; it accepted"
+            f" {cut.rows_written:,} rows, and {cut.refused_bytes:,} bytes were blocked"
         )
 
     async def conclude(self) -> None:

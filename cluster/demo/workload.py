@@ -129,9 +129,9 @@ class OwnInput:
             regions.setdefault(row.region)
             self._rows.append(row)
         if not self._rows:
-            raise InputError(f"{path}: holds no rows")
+            raise InputError(f"{path}: contains no rows")
         if len(regions) > REGIONS_MAX:
-            raise InputError(f"{path}: names {len(regions)} regions, at most {REGIONS_MAX}")
+            raise InputError(f"{path}: has {len(regions)} regions; the maximum is {REGIONS_MAX}")
         self.regions: tuple[str, ...] = tuple(regions)
         self.rows_total = len(self._rows)
 
@@ -212,9 +212,9 @@ def _own_row(
     region = _text(record, "region", place).lower()
     board, member = _text(record, "board", place), _text(record, "member", place)
     if not _REGION.fullmatch(region):
-        raise InputError(f"{place}: region: {region!r} is not a name (a-z 0-9 . _ -)")
+        raise InputError(f"{place}: region: {region!r} is not a valid name (a-z 0-9 . _ -)")
     if ("add" in record) == ("score" in record):
-        raise InputError(f"{place}: either 'add' or 'score' is needed")
+        raise InputError(f"{place}: either 'add' or 'score' is required")
     column = "add" if "add" in record else "score"
     rule = "sum" if column == "add" else "best"
     spec = boards.setdefault(board, given.get(board) or BoardSpec(board, rule, ties="member"))
@@ -270,7 +270,9 @@ def _spec(path: Path, name: str, body: Any) -> BoardSpec:
     if not isinstance(body, dict) or body.get("rule") not in ("sum", "best", "latest"):
         raise InputError(f"{path}: {name}: needs a rule: sum, best or latest")
     if body.keys() - known:
-        raise InputError(f"{path}: {name}: {min(body.keys() - known)!r} can't be checked here")
+        raise InputError(
+            f"{path}: {name}: {min(body.keys() - known)!r} is not supported by the demo"
+        )
     options = dict(body)
     score = options.pop("score", None)
     bounds = None

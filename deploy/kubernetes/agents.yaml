@@ -1,4 +1,4 @@
-# For clients: only agents that take writes.
+# For clients: routes only to agents that accept writes.
 apiVersion: v1
 kind: Service
 metadata: {name: tallyring}
@@ -6,7 +6,7 @@ spec:
   selector: {app: tallyring}
   ports: [{name: http, port: 7401}]
 ---
-# For peers: every agent, also one that is not ready, or a new one would never become complete.
+# For peers: includes agents that are not ready, so that a new agent can catch up.
 apiVersion: v1
 kind: Service
 metadata: {name: tallyring-peers}
@@ -35,7 +35,7 @@ spec:
     metadata:
       labels: {app: tallyring}
     spec:
-      enableServiceLinks: false # else a service `tallyring-redis` would set TALLYRING_REDIS_PORT
+      enableServiceLinks: false # otherwise a service named `tallyring-redis` would set TALLYRING_REDIS_PORT
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
@@ -57,18 +57,18 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TALLYRING_AGENT_NAME, value: $(TALLYRING_AGENT_REGION)-$(POD_NAME)}
             - {name: TALLYRING_RING_ADVERTISE, value: "http://$(POD_NAME).$(PEER_DOMAIN):7401"}
-          # The process answers, also while a new agent fetches everything. Restarting it mends no disk and no Redis.
+          # Checks only the process: a restart does not help with bootstrap, disk or Redis problems.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
-          # Writes are taken, also while Redis is down. `/readyz?for=ranks` where clients only read ranks.
+          # Ready while writes are accepted, even if Redis is down. Use `/readyz?for=ranks` for read-only clients.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
           lifecycle:
-            preStop: {exec: {command: [sleep, "10"]}} # until no balancer sends requests any more
-          resources: # sizing: docs/deploy.md
+            preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain
+          resources: # sizing: docs/operations/deploy.md
             requests: {cpu: "1", memory: 512Mi}
             limits: {memory: 2Gi}
           securityContext:
@@ -87,5 +87,5 @@ spec:
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
-        accessModes: [ReadWriteOnce] # a disk of its own: SQLite's locks do not work on most network file systems
+        accessModes: [ReadWriteOnce] # dedicated volume: SQLite locking does not work on most network file systems
         resources: {requests: {storage: 20Gi}}

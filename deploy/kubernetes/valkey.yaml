@@ -1,4 +1,4 @@
-# The region's ranks: a copy, which the agents fill again, so it needs no volume. Leave it out where you have a Redis.
+# The region's rank store. Agents rebuild it, so it needs no volume. Omit it if you already run Redis.
 apiVersion: v1
 kind: Service
 metadata: {name: tallyring-valkey}

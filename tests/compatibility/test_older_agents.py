@@ -29,6 +29,10 @@ def test_command_works(release, command, exchanges):
     if command.startswith(ROUTES_ADDED_AFTER.get(release, ())):
         assert result.exit_code == 1
         assert "upgrade" in result.stderr
+    elif command.startswith(("status", "ring status", "ring watch")):
+        alarms = exchanges[0][2]["alarms"]  # Redis does not share the agent's shifted clock
+        assert result.exit_code == (1 if alarms else 0)
+        assert all(text in result.stdout for text in ("this agent", *alarms))
     else:
         assert result.exit_code == 0, result.output
         assert result.stdout

@@ -42,7 +42,7 @@ class Picture(NamedTuple):
 
 
 PICTURES = (
-    Picture("ring", "", "all in step"),
+    Picture("ring", "", "all in sync"),
     Picture("board", "#/boards/trophies", "live"),
     Picture(
         "player",
@@ -54,7 +54,7 @@ PICTURES = (
     Picture("phone", "#/boards/lap-times", "live", scheme="dark", size=(390, 700)),
 )
 GRAPHS = Picture("graphs", "#/graphs", "Memory", scheme="dark", size=(1000, 900))
-OUTAGE = Picture("outage", "", "can't be reached")
+OUTAGE = Picture("outage", "", "cannot be reached")
 
 
 async def take(browser: Browser, url: str, picture: Picture) -> None:

@@ -22,7 +22,7 @@ async def test_windows_and_keys_on_the_command_line() -> None:
         assert "removed, with" not in await says("board", "define", "w", *both)
         shown = await says("board", "define", "w", "--rule", "sum", "--dry-run")
         assert "\nday: would be removed, with their ranks" in shown
-        assert "\n  window day: taken away" in shown
+        assert "\n  window day: removed" in shown
         wider = ("--window", "day,keep=9d", "--window", "all", "--window", "month")
         shown = await says("board", "define", "w", "--rule", "sum", *wider, "--dry-run")
         assert "\n  window month: added" in shown
@@ -32,13 +32,13 @@ async def test_windows_and_keys_on_the_command_line() -> None:
         assert "zone Europe/Berlin, grace 10m, keep 8d" in shown
         assert "open: week:" in shown
         await says("board", "define", "h", "--rule", "sum", "--window", "hour,certify=false")
-        assert "no finals" in await says("board", "show", "h")
+        assert "certification disabled" in await says("board", "show", "h")
         assert "next reset: 20" in shown
         assert "fans, week:" in await says("top", "fans", "--window", "week")
         assert "unknown_window, 404" in (await call("top", "fans", "--window", "day")).stderr
         once = ("add", "b", "cy", "4", "--key", "k", "--at", rfc3339(time.time_ns() // 10**6))
         assert (await says(*once)).startswith("cy: 4")
-        assert "counted before, at 20" in await says(*once)
+        assert "duplicate, first counted at 20" in await says(*once)
 
 
 async def _bans_who_never_scored(line: Cli) -> None:
@@ -63,7 +63,7 @@ async def test_commands_do_what_they_say() -> None:
         assert "hint:" in missing.stderr
 
         assert (await says("board", "define", "b", "--rule", "sum")).startswith("b: created")
-        assert "nothing to change" in await says("board", "define", "b", "--rule", "sum")
+        assert "unchanged" in await says("board", "define", "b", "--rule", "sum")
         assert (await says("add", "b", "ann", "3")).startswith("ann: 3")
         assert (await says("add", "b", "bob", "-2")).startswith("bob: -2")
         assert "ann" in await says("top", "b")
@@ -111,6 +111,6 @@ async def test_commands_do_what_they_say() -> None:
         assert (await answers("ring", "status"))["agent"] == "eu"
         for words in (("status",), ("watch", "--times", "1")):
             shown = await says("ring", *words)
-            assert shown.startswith("1 agent, all in step\n"), shown
+            assert shown.startswith("1 agent, all in sync\n"), shown
             assert "this agent" in shown
             assert version("tallyring") in shown

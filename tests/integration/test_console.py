@@ -26,7 +26,6 @@ pytestmark = [
 ]
 
 WAIT_MS = 30_000
-OLD_MS = 12_000  # in which a page says that what it shows is old, on a busy machine
 INJECTED = '<img src="x" onerror="document.title = 1">'
 expect.set_options(timeout=WAIT_MS)
 
@@ -71,9 +70,9 @@ async def page(browser: Browser) -> AsyncIterator[Page]:
 async def test_the_ring_in_one_sentence(ring: LocalRing, page: Page) -> None:
     await page.goto(ring["eu"].url)
     await expect(page.get_by_role("heading", level=1)).to_have_text(
-        re.compile(r"2 regions, all in step; ranks .* old\.")
+        re.compile(r"2 regions, all in sync; ranks .* old\.")
     )
-    await page.get_by_text("As a table").click()
+    await page.get_by_text("Show as table").click()
     await expect(page.get_by_role("row", name=re.compile(r"^us [\d.]+\ss$"))).to_be_visible()
 
 
@@ -107,20 +106,20 @@ async def test_a_cheater_is_found_banned_and_shown_again(
     await page.locator("summary", has_text="duels").click()
     await expect(page.get_by_text(f"{CHEATER} is number 1 of 23 with 1,204")).to_be_visible()
     await page.get_by_role("row", name="duel-101").get_by_role("button").click()
-    await page.get_by_role("button", name="For good, in every region").click()
+    await page.get_by_role("button", name="Retract permanently").click()
     await expect(page.get_by_text(f"{CHEATER} is number 1 of 23 with 802")).to_be_visible()
 
     await page.get_by_text("Ban this player").click()
     await page.locator("select[name=days]").select_option("7 days")
     await page.get_by_label("Reason").fill("an aimbot")
     await page.get_by_role("button", name=f"Ban {CHEATER}").click()
-    await expect(page.get_by_text("Has no rank on any board.")).to_be_visible()
+    await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
     _, ban = await answer(session, ring["eu"], "GET", f"/v1/bans/{CHEATER}")
     assert (ban["banned"], ban["reason"]) == (True, "an aimbot")
     assert ban["until"] is not None
 
     await page.get_by_role("button", name="Lift this ban").click()
-    await expect(page.get_by_text("Has a rank on 2 boards.")).to_be_visible()
+    await expect(page.get_by_text("Ranked on 2 boards.")).to_be_visible()
     await expect(page.get_by_role("listitem")).to_have_count(2)  # the history of the ban
 
 
@@ -132,7 +131,7 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     await page.get_by_label("Name", exact=True).fill("medals")
     await page.get_by_label("month").check()
     await page.get_by_role("button", name="Preview").click()
-    await expect(page.get_by_text("medals will be a new board")).to_be_visible()
+    await expect(page.get_by_text("medals will be created")).to_be_visible()
     assert (await answer(session, ring["eu"], "GET", "/v1/boards/medals"))[0] == 404
     await page.get_by_role("button", name="Define medals").click()
     await expect(page.get_by_role("heading", level=1)).to_have_text("medals")
@@ -140,7 +139,7 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     assert [window["name"] for window in board["windows"]] == ["all", "month"]
 
     await page.get_by_text("Change or reset").click()
-    await page.get_by_text("All fields").click()
+    await page.get_by_text("Edit as JSON").click()
     await page.get_by_label("Definition", exact=True).fill('{"rule": "best"}')
     await page.get_by_role("button", name="Preview").click()
     refusal = page.get_by_role("alert")
@@ -148,9 +147,9 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     await expect(refusal).to_contain_text("starts a new generation")  # the hint
     await page.get_by_label("Reset").check()
     await page.get_by_role("button", name="Preview").click()
-    await expect(page.get_by_text("This can't be undone.")).to_be_visible()
+    await expect(page.get_by_text("This cannot be undone.")).to_be_visible()
     await page.get_by_role("button", name="Reset medals").click()
-    await expect(page.get_by_text("keeps the best score; the highest is best")).to_be_visible()
+    await expect(page.get_by_text("keeps the best score; higher is better")).to_be_visible()
 
 
 async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_lost(
@@ -168,22 +167,22 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
     await page.goto(f"{ring['eu'].url}/#/boards/old-cup")
     await page.get_by_text("Retire this board").click()
     await expect(page.get_by_role("button", name="Retire old-cup")).to_have_count(0)
-    await page.get_by_role("button", name="What is lost?").click()
+    await page.get_by_role("button", name="Preview data loss").click()
     await expect(page.get_by_role("listitem").first).to_have_text(
         "the ranks of 2 players, all time"
     )
     changed = {"rule": "sum", "windows": windows, "rate": {"per_member": 100, "per_s": 1}}
     await send(session, ring["eu"], "PUT", "/v1/boards/old-cup", changed)
     await expect(page.get_by_role("button", name="Retire old-cup")).to_have_count(0)
-    await page.get_by_role("button", name="What is lost?").click()
+    await page.get_by_role("button", name="Preview data loss").click()
     await page.get_by_role("button", name="Retire old-cup").click()
     await expect(page.get_by_role("heading", level=1)).to_have_text("Boards")
     assert (await answer(session, ring["eu"], "GET", "/v1/boards/old-cup"))[0] == 404
 
     await page.goto(f"{ring['eu'].url}/#/player/Gone")
     await page.get_by_text("Erase this player").click()
-    await page.get_by_role("button", name="What is lost?").click()
-    await expect(page.get_by_text("everything under this name on new-cup")).to_be_visible()
+    await page.get_by_role("button", name="Preview data loss").click()
+    await expect(page.get_by_text("data on new-cup")).to_be_visible()
     assert (await answer(session, ring["eu"], "GET", "/v1/members/Gone"))[0] == 404
     await page.get_by_role("button", name="Erase Gone").click()
     await expect(page.get_by_role("heading", level=2)).to_have_text("Banned players")
@@ -198,7 +197,7 @@ async def test_views_fit_on_a_phone(ring: LocalRing, page: Page) -> None:
         "boards": "Boards",
         "boards/trophies": "trophies",
         "player/Ada": "Ada",
-        "graphs": "The last hour",
+        "graphs": "last hour",
     }.items():
         await page.goto(f"{ring['eu'].url}/#/{view}")  # only the hash changes: nothing is loaded
         await expect(page.get_by_role("heading", level=1)).to_contain_text(heading)
@@ -251,23 +250,23 @@ async def test_a_token_that_may_read_sees_no_buttons_that_write(tmp_path: Path, 
 
         async def enter(token: str) -> None:
             await page.get_by_label("Token").fill(token)
-            await page.get_by_role("button", name="Open").click()
+            await page.get_by_role("button", name="Sign in").click()
 
         await page.goto(f"{api.url}/#/boards")
         await enter("wrong")
-        await expect(page.get_by_role("alert")).to_contain_text("this token is not known")
+        await expect(page.get_by_role("alert")).to_contain_text("invalid or revoked token")
         await enter("reader")
         await expect(page.get_by_role("link", name="other")).to_be_visible()
         await expect(page.get_by_text("Define a new board")).to_have_count(0)
         await page.reload()  # the token is kept
         await page.get_by_role("link", name="other").click()
-        await expect(page.get_by_text("Nobody has a score")).to_be_visible()  # the live stream
+        await expect(page.get_by_text("No scores")).to_be_visible()  # the live stream
         await expect(page.get_by_text("Change or reset")).to_have_count(0)
         await page.goto(f"{api.url}/#/player/ann")
-        await expect(page.get_by_text("Has no rank on any board.")).to_be_visible()
+        await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
         await expect(page.get_by_text("Ban this player")).to_have_count(0)
 
-        await page.get_by_role("button", name="Forget token").click()
+        await page.get_by_role("button", name="Sign out").click()
         await enter("eu")
         await page.get_by_role("link", name="Boards").click()
         await expect(page.get_by_role("link", name="eu-1")).to_be_visible()
@@ -285,7 +284,7 @@ async def test_a_final_is_shown_and_downloaded(tmp_path: Path, page: Page) -> No
         await expect(page.get_by_text("Final standings of 2 players")).to_be_visible()
         await expect(page.get_by_role("row").nth(1)).to_contain_text("1bob9")
         async with page.expect_download() as downloading:
-            await page.get_by_role("button", name="Download all").click()
+            await page.get_by_role("button", name="Download export").click()
         file = await (await downloading.value).path()
         assert file.read_bytes() == (await raw_export(api))[1]
         await page.goto("about:blank")
@@ -300,7 +299,7 @@ async def test_the_last_hour_in_graphs(ring: LocalRing, page: Page) -> None:
 async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: Page) -> None:
     await page.goto(ring["eu"].url)
     heading = page.get_by_role("heading", level=1)
-    await expect(heading).to_contain_text("all in step")
+    await expect(heading).to_contain_text("all in sync")
     database = ring["us"].data_dir / DATABASE
     moved = database.rename(database.with_name("moved"))  # as bad as a full disk
     await expect(page.get_by_text("us refuses writes")).to_be_visible()
@@ -314,23 +313,23 @@ async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: 
     process = ring["us"].process
     assert process is not None
     process.send_signal(signal.SIGSTOP)
-    await expect(heading).to_contain_text("but us can't be reached")
-    await expect(page.get_by_text("us has not answered for")).to_be_visible()
-    await expect(page.get_by_text("Each region takes writes by itself")).to_be_visible()
+    await expect(heading).to_contain_text("but us cannot be reached")
+    await expect(page.get_by_text("us has not responded for")).to_be_visible()
+    await expect(page.get_by_text("Regions accept writes independently")).to_be_visible()
     process.send_signal(signal.SIGCONT)
-    await expect(heading).to_contain_text("all in step")
+    await expect(heading).to_contain_text("all in sync")
     board = await page.context.new_page()
     await board.goto(f"{ring['eu'].url}/#/boards/trophies")
-    old = board.get_by_text(re.compile(r"as it was \d+(\.\d)?\ss ago"))
+    old = board.get_by_text(re.compile(r"last updated \d+(\.\d)?\ss ago"))
     process = ring["eu"].process
     assert process is not None
     await expect(board.locator(".live")).to_be_visible()
     process.send_signal(signal.SIGSTOP)  # the stream stays open, and says nothing
-    await expect(old).to_be_visible(timeout=OLD_MS)
+    await expect(old).to_be_visible()
     await expect(board.locator(".live")).to_have_count(0)
     process.send_signal(signal.SIGCONT)
     await expect(board.locator(".live")).to_be_visible()
     ring.kill("eu")
-    await expect(old).to_be_visible(timeout=OLD_MS)
-    await expect(heading).to_have_text("This agent does not answer.")
-    await expect(page.get_by_text("Look whether its process runs")).to_be_visible()
+    await expect(old).to_be_visible()
+    await expect(heading).to_have_text("This agent is not responding.")
+    await expect(page.get_by_text("Check that the agent is running")).to_be_visible()

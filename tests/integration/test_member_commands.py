@@ -46,12 +46,12 @@ async def agent() -> AsyncIterator[Agent]:
 async def test_ban_unban_bans(agent: Agent) -> None:
     await agent.send("POST", "/v1/boards/b/entries", {"member": "ann", "add": 1})
     assert await agent.says("bans") == "no member is banned\n"
-    assert await agent.says("ban", "ann", "--reason", "spam") == "ann: is hidden (all boards)\n"
+    assert await agent.says("ban", "ann", "--reason", "spam") == "ann: banned (all boards)\n"
     again = await agent.says("ban", "ann", "--reason", "spam")
-    assert again == "ann: was hidden so already (all boards)\n"
+    assert again == "ann: already banned (all boards)\n"
     until = rfc3339(time.time_ns() // 1_000_000 + 86_400_000)
     on_b = await agent.says("ban", "ann", "--board", "b", "--until", until)
-    assert on_b == f"ann: is hidden (b, until {until})\n"
+    assert on_b == f"ann: banned (b, until {until})\n"
     listed = (await agent.answers("bans", "--board", "b"))["bans"]
     assert [(its["board"], its["reason"]) for its in listed] == [(None, "spam"), ("b", "")]
     assert "all boards" in await agent.says("bans")
@@ -59,7 +59,7 @@ async def test_ban_unban_bans(agent: Agent) -> None:
     stays = await agent.fails("unban", "ann", "--board", "b")
     assert "still hidden by its ban on all boards" in stays
     lifted = await agent.says("unban", "ann", "--reason", "appeal")
-    assert lifted == "ann: is not hidden any more (all boards)\n"
+    assert lifted == "ann: unbanned (all boards)\n"
     assert await agent.says("unban", "ann") == "ann: was not banned (all boards)\n"
     history = await agent.says("bans", "--member", "ann")
     assert "ann is not banned on all boards" in history
@@ -84,13 +84,13 @@ async def test_results_and_retract(agent: Agent) -> None:
     assert (await agent.answers("results", "runs", "ann", "--after", "r1"))["results"] == []
     assert (await agent.says("results", "runs", "zoe")).startswith("zoe has no results here")
     dry = await agent.says("retract", "runs", "ann", "r1", "--dry-run")
-    assert "would be removed from day:" in dry
+    assert "would be retracted from day:" in dry
     assert dry.endswith("Nothing was changed.\n")
     assert (await agent.answers("results", "runs", "ann"))["results"][0]["retracted"] is False
     done = await agent.says("retract", "runs", "ann", "r1")
-    assert "the result r1 is removed" in done
+    assert "r1 retracted" in done
     assert "no result left" in done
-    assert "removed already" in await agent.says("retract", "runs", "ann", "r1")
+    assert "already retracted" in await agent.says("retract", "runs", "ann", "r1")
     assert (await agent.answers("results", "runs", "ann"))["results"][0]["retracted"] is True
     assert "unknown_result, 404" in await agent.fails("retract", "runs", "ann", "r2")
 
@@ -117,4 +117,4 @@ async def test_erase(agent: Agent) -> None:
     assert "complete" in confirmed
     assert "there is nothing to change" in await agent.says("erase", "eve", "--dry-run")
     assert "member_erased, 410" in await agent.fails("ban", "eve")
-    assert "do not go together" in await agent.fails("erase", "eve", "--dry-run", "--receipt")
+    assert "cannot be used together" in await agent.fails("erase", "eve", "--dry-run", "--receipt")

@@ -26,7 +26,7 @@ async def test_what_has_no_window_is_not_filled_and_says_so(tmp_path: Path) -> N
     async with LocalRing(("eu",), folder=tmp_path / "ring", settings=SETTINGS) as ring:
         await Cli(ring["eu"]).says("board", "define", "laps", "--rule", "sum", *over)
         said = await Cli(ring["eu"]).says("rebuild", "laps")
-        assert said == "laps: no window is kept in Redis, so none was rebuilt\n"
+        assert said == "laps: no windows in Redis to rebuild\n"
 
 
 async def test_redis_is_filled_anew_by_hand_and_mended_by_itself(tmp_path: Path) -> None:

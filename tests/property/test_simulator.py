@@ -260,7 +260,7 @@ def test_the_command_shows_what_fails_and_exits_with_1() -> None:
     assert "the shortest script that fails:" in shown.output
     assert CliRunner().invoke(command, ["--seed", "0", "--omit", "A,%"]).exit_code == 2
     both = ["--seed", "0", "--omit", "A", "--store", "sqlite"]
-    assert "--omit needs --store memory" in CliRunner().invoke(command, both).output
+    assert "--omit requires --store memory" in CliRunner().invoke(command, both).output
     assert CliRunner().invoke(command, []).exit_code == 2
 
 

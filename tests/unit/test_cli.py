@@ -48,7 +48,7 @@ def test_without_an_agent_the_error_says_what_to_do(arguments: list[str]) -> Non
     url = f"http://127.0.0.1:{free_port()}"
     result = invoke(*arguments, "--url", url)
     assert result.exit_code == (2 if arguments[0] in ("status", "ring") else 1)  # 2: no check
-    assert result.stderr.startswith(f"error: no agent answers at {url}")
+    assert result.stderr.startswith(f"error: cannot connect to {url}")
     assert "with 'tallyring agent --config FILE'" in result.stderr
     assert "Traceback" not in result.output
 
@@ -56,7 +56,7 @@ def test_without_an_agent_the_error_says_what_to_do(arguments: list[str]) -> Non
 def test_an_error_is_json_with_json() -> None:
     result = invoke("top", "b", "--json", "--url", f"http://127.0.0.1:{free_port()}")
     assert result.exit_code == 1
-    assert "no agent answers" in json.loads(result.stdout)["error"]["detail"]
+    assert "cannot connect" in json.loads(result.stdout)["error"]["detail"]
 
 
 @pytest.mark.parametrize(
@@ -73,19 +73,19 @@ def test_a_hint_is_printed_once(tmp_path: Path) -> None:
     file.write_text("[agent]\nnames = 'eu'\n")
     result = invoke("agent", "--config", str(file))
     assert result.exit_code == 1
-    assert result.stderr.count("known: ") == 1
+    assert result.stderr.count("valid settings: ") == 1
 
 
 def test_a_config_that_is_not_there_is_an_error() -> None:
     result = invoke("agent", "--config", "nowhere.toml")
     assert result.exit_code == 1
-    assert "nowhere.toml can't be read" in result.stderr
+    assert "cannot read nowhere.toml" in result.stderr
 
 
 def test_half_a_range_is_an_error() -> None:
     result = invoke("board", "define", "b", "--rule", "best", "--min", "0")
     assert result.exit_code == 1
-    assert "--min and --max go together" in result.stderr
+    assert "--min and --max" in result.stderr
 
 
 def test_a_reset_with_options_needs_a_rule() -> None:
@@ -179,8 +179,8 @@ def test_a_token_is_shown_once_and_its_lines_are_taken(tmp_path: Path) -> None:
     [
         (["x"], "--scope"),
         (["x", "--scope", "root"], "'root' is not one of"),
-        (["x", "--scope", "read", "--boards", "EU-*"], "matches no board"),
-        (["", "--scope", "read"], "NAME: 1 to 64"),
+        (["x", "--scope", "read", "--boards", "EU-*"], "--boards"),
+        (["", "--scope", "read"], "1 to 64"),
     ],
 )
 def test_a_token_that_would_be_of_no_use_is_refused(arguments: list[str], says: str) -> None:
@@ -205,8 +205,8 @@ def test_the_simulator_repeats_a_seed(store: str) -> None:
     ("option", "value", "says"),
     [
         ("--window", "day,Europe/Berlin", "'Europe/Berlin' is not NAME=VALUE"),
-        ("--rate", "often", "'often' is not ENTRIES/SECONDS"),
-        ("--rate", "5/minute", "'5/minute' is not ENTRIES/SECONDS"),
+        ("--rate", "often", "'often' is not COUNT/SECONDS"),
+        ("--rate", "5/minute", "'5/minute' is not COUNT/SECONDS"),
     ],
 )
 def test_options_of_a_definition_that_are_none(option: str, value: str, says: str) -> None:

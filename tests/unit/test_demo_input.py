@@ -54,7 +54,7 @@ def test_own_json_lines_with_boards(tmp_path: Path) -> None:
         ('{"region": "eu", "board": "b", "member": "m", "add": 1, "x": 1}', "unknown column 'x'"),
         ("[1]", "not a JSON object"),
         ("{", "not JSON"),
-        ("", "holds no rows"),
+        ("", "no rows"),
     ],
 )
 def test_a_bad_row_is_named(tmp_path: Path, line: str, text: str) -> None:

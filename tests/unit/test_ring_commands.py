@@ -64,7 +64,7 @@ def test_a_secret_is_added_and_switched_to(tmp_path: Path) -> None:
         assert said.exit_code == 0, said.output
         assert file.read_bytes().split(b"\n") == [MARK, NEW, OLD, b""]
     again = rotate(file, "--step", "switch")
-    assert f"signs with {name_of_secret(NEW)} already" in again.output
+    assert f"already signing with {name_of_secret(NEW)}" in again.output
     assert read_secrets(file) == (NEW, OLD)
     status = file.stat()
     assert (status.st_uid, status.st_mode & 0o777) == (agent, 0o640), "the agent can read it"
@@ -79,7 +79,7 @@ def test_a_fresh_secret_is_long_and_is_added_once(tmp_path: Path) -> None:
     assert len(new) == 64
     again = rotate(file, "--step", "add")
     assert (again.exit_code, file.read_bytes()) == (0, held)
-    assert f"the file holds the new secret {name_of_secret(new)} already" in again.output
+    assert f"already contains the new secret {name_of_secret(new)}" in again.output
 
 
 @pytest.mark.parametrize(
@@ -100,14 +100,14 @@ def test_the_new_secret_of_another_machine_is_taken(
     assert file.read_bytes().split(b"\n") == [MARK, OLD, NEW, b""]
     new.write_bytes(b"the third one, long enough too")
     refused = rotate(file, "--step", "add", "--new-from", str(new))
-    assert (refused.exit_code, "a second secret already" in refused.output) == (1, True)
+    assert (refused.exit_code, "a second secret" in refused.output) == (1, True)
 
 
 def test_a_file_that_was_made_by_hand_needs_the_name_of_the_new_one(tmp_path: Path) -> None:
     file = tmp_path / "ring.secret"
     file.write_bytes(NEW + b"\n" + OLD)
     refused = rotate(file, "--step", "switch")
-    assert (refused.exit_code, "does not say which" in refused.output) == (1, True)
+    assert (refused.exit_code, "does not mark" in refused.output) == (1, True)
     assert rotate(file, "--step", "add").exit_code == 1
     assert file.read_bytes() == NEW + b"\n" + OLD
     assert rotate(file, "--step", "switch", "--to", name_of_secret(OLD)).exit_code == 0
@@ -117,10 +117,10 @@ def test_a_file_that_was_made_by_hand_needs_the_name_of_the_new_one(tmp_path: Pa
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("--step", "switch"), "begin with --step add"),
-        (("--step", "switch", "--to", "abc"), "holds no secret abc"),
-        (("--step", "switch", "--new-from", "x"), "goes with --step add"),
-        (("--step", "add", "--new-from", "/nowhere/new"), "can't be read"),
+        (("--step", "switch"), "--step add first"),
+        (("--step", "switch", "--to", "abc"), "no secret abc"),
+        (("--step", "switch", "--new-from", "x"), "requires --step add"),
+        (("--step", "add", "--new-from", "/nowhere/new"), "/nowhere/new"),
     ],
 )
 def test_a_wrong_step_changes_nothing(
@@ -139,11 +139,11 @@ def test_a_wrong_step_changes_nothing(
 @pytest.mark.parametrize(
     ("name", "more", "says"),
     [
-        ("no name", (), "is not a name"),
-        ("ap", ("--listen", "7401"), "is not HOST:PORT"),
+        ("no name", (), "agent.name"),
+        ("ap", ("--listen", "7401"), "HOST:PORT"),
         ("ap", ("--data-dir", "."), "is not empty"),
-        ("ap", ("--config", "ring.secret"), "exists already"),
-        ("ap", (), "check that it runs"),
+        ("ap", ("--config", "ring.secret"), "already exists"),
+        ("ap", (), "--seed"),
     ],
 )
 def test_an_agent_that_can_t_be_is_not_written(

@@ -97,11 +97,11 @@ def test_a_ring_is_shown_whole() -> None:
         "shards of this region: http://eu:7401, http://eu:7402",
         "120 ms, 4 rows",
         "unknown, rows unknown (61 s ago)",
-        "5,000 rows (250 a second) still to read",
+        "5,000 rows (250/s) left to read",
         "not confirmed by ap",
         "PROBLEM: something \\x1b[2J is wrong",
-        "leaving: draining, waits for us (12 rows)",
-        "still reading: us",
+        "leaving: draining, waiting for us (12 rows)",
+        "fetching from: us",
         "a new incarnation was started: a member knew more",
     ):
         assert part in text, text
@@ -137,7 +137,7 @@ def test_an_error_that_is_history_is_not_shown(state: str, at: str, told: bool) 
 def test_another_secret_is_named_and_no_removal_is_offered(met: str | None) -> None:
     contact = {"state": "down", "last_exchange": met, "last_error_code": "unauthorized"}
     (problem,) = wrong(answer(member("us", contact=contact)))
-    assert problem.what == "eu and us have different secrets, and refuse each other"
+    assert problem.what == "eu and us have different secrets and cannot authenticate each other"
     assert "ring.secret" in problem.do
     assert "remove" not in problem.do
 
@@ -151,18 +151,18 @@ def test_ages_are_in_seconds_from_5_s_on() -> None:
 @pytest.mark.parametrize(
     ("changes", "says", "is_wrong"),
     [
-        ({}, "3 agents, all in step", False),
-        ({"us": {"state": "suspect"}}, "us has not answered for some seconds", False),
-        ({"us": {"rows_left": 5_000}}, "5,000 rows of us are still to be read", False),
+        ({}, "3 agents, all in sync", False),
+        ({"us": {"state": "suspect"}}, "us has not responded", False),
+        ({"us": {"rows_left": 5_000}}, "5,000 rows left to fetch from us", False),
         ({"us": {"state": "down"}}, "3 agents; us is down", True),
-        ({"us": {"last_exchange": None}}, "us was not reached yet", False),
+        ({"us": {"last_exchange": None}}, "us has not been reached yet", False),
         ({"us": {"last_exchange": None, "state": "suspect"}}, "us was never reached", True),
         ({"alarms": ["x"]}, "3 agents; x", True),
         ({"alarms": ["x", "y"], "us": {"state": "down"}}, "us is down (2 more below)", True),
-        ({"ranks": {"state": "rebuilding"}}, "ranks are being filled, 2 of 9", True),
+        ({"ranks": {"state": "rebuilding"}}, "ranks are being rebuilt, 2 of 9", True),
         ({"ranks": {"lag_ms": 45_000}}, "ranks are 45 s old", True),
-        ({"leaving": {"phase": "draining", "waits_for": []}}, "refuses writes", True),
-        ({"identity": {"complete": False}}, "still reading", False),
+        ({"leaving": {"phase": "draining", "waits_for": []}}, "rejects writes", True),
+        ({"identity": {"complete": False}}, "catching up", False),
     ],
 )
 def test_the_first_line_says_what_the_exit_code_does(
@@ -175,7 +175,7 @@ def test_the_first_line_says_what_the_exit_code_does(
     document = answer(member("us", contact=changes.get("us", {})), member("ap"), **more)
     assert says in verdict(document)
     assert bool(wrong(document)) is is_wrong
-    assert "in step" not in verdict(document) or not changes
+    assert "in sync" not in verdict(document) or not changes
 
 
 def test_the_first_line_fits_the_terminal() -> None:
@@ -210,7 +210,7 @@ def test_an_agent_that_was_not_met_is_not_said_to_be_ok() -> None:
 
 def test_who_has_left_is_not_missed() -> None:
     document = answer(member("us", status="removed", contact={"state": "down"}))
-    assert (wrong(document), verdict(document)) == ([], "1 agent, all in step")
+    assert (wrong(document), verdict(document)) == ([], "1 agent, all in sync")
 
 
 def test_a_ring_that_is_too_wide_for_its_terminal_is_shown_as_lines() -> None:
@@ -236,6 +236,6 @@ def test_what_waits_to_be_certified_is_said() -> None:
     busy = {**quiet, "pending": 3, "waiting": waiting, "fetching": 1, "late": 2, "trouble": "full"}
     text = shown(answer(finals=busy))
     assert "3 closed windows not certified here yet; waiting for us (3), ap (1)" in text
-    assert "the rows of 1 final are being fetched" in text
-    assert "2 finals with late changes" in text
+    assert "final standings of 1 window" in text
+    assert "2 windows changed" in text
     assert "certification is waiting: full" in text

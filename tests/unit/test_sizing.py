@@ -44,6 +44,6 @@ def test_queues_grow_where_there_is_more_work_than_time() -> None:
 def test_bad_numbers_are_refused_with_their_limit() -> None:
     for players in ("0", "-1", "many", "1e999"):
         result = CliRunner().invoke(size, ["--players", players])
-        assert (result.exit_code, "above 0" in result.output) == (2, True)
+        assert (result.exit_code, "positive" in result.output) == (2, True)
     result = CliRunner().invoke(size, ["--players", "900M", "--matches", "100"])
-    assert "64 are possible" in result.output
+    assert "maximum is 64" in result.output
