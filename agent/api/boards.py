@@ -15,11 +15,21 @@ from agent.api.call import Call
 from agent.api.final_lookup import generation_of
 from agent.api.http.bodies import tags_in
 from agent.api.http.route import Query, Route
-from agent.api.queries import CLOSED_CODES, LIMIT, NAME_CURSOR, OFFSET, SHARD, WINDOW
+from agent.api.queries import (
+    AFTER_OR_CURSOR,
+    CLOSED_CODES,
+    LIMIT,
+    NAME_CURSOR,
+    OFFSET,
+    SHARD,
+    WINDOW,
+)
+from agent.api.score_limits import check_scores_fit
 from agent.api.services import Services
 from agent.api.shard_client import ShardCall
+from agent.api.waiting import wait_stored
 from agent.boards import definition as definitions
-from agent.boards.catalog import Board
+from agent.boards.catalog import Board, Catalog
 from agent.boards.conflicting_definitions import Overruled
 from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
 from agent.boards.definition_changes import check_expected, tag_of
@@ -236,19 +246,26 @@ async def _keys_shut_here(services: Services, name: str) -> bool:
     return keys_are_shut(services.queue.state, name, services.board_now_ms())
 
 
+def _preview(services: Services, change: Define | Reset) -> tuple[Catalog, bool]:
+    """The catalog as it would be after a change, and whether it differs."""
+    state, now_ms = services.queue.state, services.board_now_ms()
+    check_expected(state.catalog, change.board, change.expected)
+    batch = WriteBatch(state, WorkingSet({}, {}), now_ms, state.seq + 1, (), 0)
+    cells = change.cells(batch, hybrid_clock.tick(state.hlc, now_ms))
+    rows = [Row(*key, *value, state.inc, batch.own_seq) for key, value in cells]
+    return state.catalog.with_rows(rows), bool(cells)
+
+
 async def _change(call: Call, change: Define | Reset) -> BoardAnswer:
     """Change a board, or with `preview` show what it would be."""
     queue = call.services.queue
     known = queue.state.catalog.find(change.board)
     before = None if known is None or known.definition is None else full(known.definition)
+    if isinstance(change, Define) and known is not None and known.definition is not None:
+        proposed, _ = _preview(call.services, change)
+        await check_scores_fit(call.services, known, proposed.board(change.board))
     if call.query["preview"]:
-        state, now_ms = queue.state, call.services.board_now_ms()
-        check_expected(state.catalog, change.board, change.expected)
-        hlc = hybrid_clock.tick(state.hlc, now_ms)
-        batch = WriteBatch(state, WorkingSet({}, {}), now_ms, state.seq + 1, (), 0)
-        cells = change.cells(batch, hlc)
-        rows = [Row(*key, *value, state.inc, batch.own_seq) for key, value in cells]
-        catalog, changed = state.catalog.with_rows(rows), bool(cells)
+        catalog, changed = _preview(call.services, change)
     else:
         receipt = await queue.submit(change)
         catalog, changed = receipt.state.catalog, bool(receipt.changed)
@@ -329,13 +346,14 @@ def _generation(answer: OverruledEntriesAnswer) -> int:
     "GET",
     "/v1/boards/{board}/overruled/{agent}/entries",
     "read",
-    query=(WINDOW, LOST_GENERATION, NAME_CURSOR, LIMIT, SHARD),
-    codes=("unknown_board", "unknown_generation", "unknown_window", "unknown_agent"),
+    query=(WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER_OR_CURSOR, LIMIT, SHARD),
+    codes=("unknown_board", "unknown_generation", "unknown_window", "unknown_agent", "too_stale"),
     merge=_merged_overruled,
     lacking=("unknown_agent",),
 )
 async def list_overruled(call: Call) -> OverruledEntriesAnswer:
     """List members' scores under an overruled definition."""
+    await wait_stored(call)
     services, query = call.services, call.query
     board = services.queue.state.catalog.board(call.path("board"))
     agent = call.path("agent")

@@ -6,11 +6,15 @@ length of the greatest |score| in range. On high boards the composite is read fr
 reverse. t counts ticks since the window's start, clamped to 0..2**b - 1. With ties `shared` or
 `member`, b is 0 and the composite is the score. Decoding is floor(composite / 2**b), also below
 zero.
+
+Tie bits that a window's ticks don't need are *headroom* for totals that leave the range. Inside the
+agent b never changes, as cursors, shards and certificates depend on it; such a composite simply
+exceeds 53 bits. Only a sorted set that has to hold one is *wide*: stored with b - headroom.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from agent.boards.definition import TIMED_TIES, Definition
 from agent.boards.windows.series import Window
@@ -18,6 +22,7 @@ from agent.boards.windows.spec import buckets_of, series_of
 from agent.errors import OutOfRange
 
 EXACT_BITS = 53
+HEADROOM_BITS_MAX = 10  # keeps composites within a signed 64-bit integer
 TICKS_MS = (1, 1_000, 60_000)
 
 
@@ -26,7 +31,8 @@ class ScoreEncoding:
     """How one board's window maps to Redis scores. Times are in ms since 1970.
 
     `b` is the number of bits below the score; `tick_ms` is the unit of the time kept in them.
-    `score_limit` is the greatest |score| that Redis can carry exactly beside the time.
+    `score_limit` is the greatest |score| that Redis can carry exactly beside the time, using
+    the `headroom` bits.
     """
 
     ties: str
@@ -34,18 +40,19 @@ class ScoreEncoding:
     b: int
     epoch_ms: int
     tick_ms: int
+    headroom: int = 0
     score_limit: int = field(init=False)
     _last_tick: int = field(init=False, repr=False)
     _rises_with_time: bool = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Work out what every conversion needs."""
-        object.__setattr__(self, "score_limit", (1 << (EXACT_BITS - self.b)) - 1)
+        object.__setattr__(self, "score_limit", (1 << (EXACT_BITS - self.b + self.headroom)) - 1)
         object.__setattr__(self, "_last_tick", (1 << self.b) - 1)
         object.__setattr__(self, "_rises_with_time", (self.ties == "last") != self.low)
 
     def composite(self, score: int, reached_ms: int) -> int:
-        """The Redis score: an integer within +-(2**53 - 1). What is outside clamps."""
+        """The sort key: within +-(2**53 - 1) unless it uses headroom. What is outside clamps."""
         limit, last_tick = self.score_limit, self._last_tick
         clamped = limit if score > limit else -limit if score < -limit else score
         if not last_tick:
@@ -53,6 +60,19 @@ class ScoreEncoding:
         ticks = (reached_ms - self.epoch_ms) // self.tick_ms
         ticks = 0 if ticks < 0 else last_tick if ticks > last_tick else ticks
         return (clamped << self.b) + (ticks if self._rises_with_time else last_tick - ticks)
+
+    def in_redis(self, *, wide: bool) -> ScoreEncoding:
+        """The encoding of a sorted set, whose composites fit 53 bits."""
+        return replace(self, b=self.b - self.headroom if wide else self.b, headroom=0)
+
+    def recode(self, composite: int, source: ScoreEncoding) -> int:
+        """Convert a composite from an encoding that differs only in `b`."""
+        if source.b == self.b:
+            return composite
+        tie = composite & source._last_tick
+        if not self._rises_with_time:
+            tie += self._last_tick - source._last_tick
+        return (composite >> source.b << self.b) + max(0, min(tie, self._last_tick))
 
     def score_of(self, composite: int) -> int:
         """The score in a Redis score: exact, unless it stands at the limit (then clamped)."""
@@ -83,7 +103,10 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
     b = EXACT_BITS - bits
     for tick_ms in TICKS_MS:
         if span_ms // tick_ms < 2**b:
-            return ScoreEncoding(ties, definition.low, b, window.start_ms, tick_ms)
+            headroom = min(b - max(1, (span_ms // tick_ms).bit_length()), HEADROOM_BITS_MAX)
+            return ScoreEncoding(
+                ties, definition.low, b, window.start_ms, tick_ms, max(0, headroom)
+            )
     needed = (span_ms // TICKS_MS[-1]).bit_length()
     raise OutOfRange(
         "tie_budget",

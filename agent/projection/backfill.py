@@ -75,7 +75,8 @@ class Backfill:
             await self._scan(filling)
         elif filling.strings_cursor is not None:
             await self._drop_strings(filling, filling.strings_cursor)
-        if filling.ready and not self._writer.holding:
+        too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
+        if filling.ready and not too_narrow and not self._writer.holding:
             await self._swap([filling])
 
     async def _leave_out(self, filling: Filling) -> None:

@@ -12,16 +12,27 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import NoReturn, assert_never
+from typing import Literal, NoReturn, assert_never
 
 import structlog
 from redis.exceptions import RedisError
 
 from agent.boards.catalog import BoardWindow
 from agent.config import Config
+from agent.projection.clamping import check_clamping
 from agent.projection.conditional_writer import ConditionalWriter, Moved
-from agent.projection.decision import Follow, LeaseTimer, Rebuild, Refuse, TakeOver, Wait, decide
+from agent.projection.decision import (
+    Decision,
+    Follow,
+    LeaseTimer,
+    Rebuild,
+    Refuse,
+    TakeOver,
+    Wait,
+    decide,
+)
 from agent.projection.follower import Follower, go_on, rebuild, take_over
+from agent.projection.foreign_writer import ForeignWriter
 from agent.projection.memory import EVERYTHING, Memory
 from agent.projection.missing_keys import with_members
 from agent.projection.pace import Pace
@@ -33,7 +44,7 @@ from agent.projection.window import Clock, WindowId
 from agent.projection.windows import ClockWentBack, MaterialisedWindows
 from agent.ranks.client import RankClient, explain
 from agent.ranks.identity_marker import write_identity_marker
-from agent.ranks.keys import Claim, Watermark
+from agent.ranks.keys import Claim, Fields, Watermark, watermark_in
 from agent.replica.state import State
 from agent.store.committer import Commit
 from agent.store.readers import Readers
@@ -42,7 +53,10 @@ logger = structlog.get_logger()
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # Redis is near: it is tried often
 GIVE_UP_S = 1.0  # for giving up the lease at the end
+CLAMPED_SHOWN = 5  # windows that the alarm names
 CAUSES_MAX = 10  # logged in one outage: the text of an error may change each time
+
+AlarmName = Literal["scores_clamped", "redis_shared"]
 
 
 class _Outage:
@@ -124,6 +138,7 @@ class Projector:
             on_swapped=self.rebuild_requests.rebuilds.on_swapped,
         )
         self._lease_timer = LeaseTimer(lease_s)
+        self._foreign = ForeignWriter(client.keys.watermark, has_seeds=bool(config.ring.seeds))
         self._follower: Follower | None = None
         self._phase = Phase.STARTING
         self._error = ""
@@ -149,6 +164,22 @@ class Projector:
     def outage(self) -> bool:
         """Whether this agent should write Redis and can't. Cheap, unlike `status`."""
         return bool(self._error or self._outage.error) and self._phase != Phase.WAITING
+
+    def alarms(self) -> dict[AlarmName, str]:
+        """The projection's active alarms, each with its message."""
+        alarms: dict[AlarmName, str] = {}
+        if self._foreign.name:
+            alarms["redis_shared"] = f"{self._config.name}: {self._foreign.message}"
+        clamped = sorted(self._follower.windows.clamped) if self._follower is not None else []
+        if clamped:
+            names = ", ".join(f"{board!r} ({window})" for board, window in clamped[:CLAMPED_SHOWN])
+            more = len(clamped) - CLAMPED_SHOWN
+            alarms["scores_clamped"] = (
+                f"{self._config.name}: scores exceed what Redis can rank on board {names}"
+                f"{f' and in {more} more windows' if more > 0 else ''}, so those members may be out"
+                " of order. Widen score.min and score.max, or use ties 'shared' or 'member'"
+            )
+        return alarms
 
     def status(self) -> Status:
         """The state of the projection now. Call on the event loop."""
@@ -271,7 +302,11 @@ class Projector:
             if board is None or board.computes(window[1]):
                 return False
             return self._theirs is not None and self._theirs.covers(stamp)
-        return self._follower is not None and self._follower.includes(window, lsn, stamp)
+        if self._follower is None:
+            return False
+        known = self._follower.windows.find(window)
+        widening = known is not None and known.needs_wide and not known.wide
+        return not widening and self._follower.includes(window, lsn, stamp)
 
     # --- the loop --------------------------------------------------------------------------
 
@@ -316,14 +351,7 @@ class Projector:
             await self.memory.look()
         state = self._parts.state()
         claim = self._claim(state)
-        decision = decide(
-            live,
-            progress,
-            claim,
-            state.lsn,
-            lapsed=self._lease_timer.lapsed(live or progress, asyncio.get_running_loop().time()),
-            deposed=self._projected_log == claim.log,
-        )
+        decision = self._decide(live, progress, state)
         match decision:
             case Follow(watermark):
                 self._follower = await go_on(self._parts, watermark)
@@ -362,6 +390,17 @@ class Projector:
         self._enter(Phase.REBUILDING if self._writer.holding else Phase.FOLLOWING)
         await self._follow(self._follower)
 
+    def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
+        claim = self._claim(state)
+        lapsed = self._lease_timer.lapsed(live or progress, asyncio.get_running_loop().time())
+        judge = partial(decide, live, progress, claim, state.lsn, lapsed=lapsed)
+        decision = judge(deposed=self._projected_log == claim.log)
+        if isinstance(decision, Refuse):
+            return decision
+        if self._foreign.observe(watermark_in(live or progress), state, lapsed=lapsed):
+            decision = judge(deposed=True)  # its lease holds even under this agent's name
+        return Refuse(self._foreign.message) if self._foreign.blocks else decision
+
     async def _follow(self, follower: Follower) -> NoReturn:
         while True:
             log = self._parts.state().log
@@ -374,6 +413,7 @@ class Projector:
             if self._pace.due():
                 await self._look_at_server()
                 await follower.refill_lost()
+                await check_clamping(self._parts, follower.windows)
             busy = not await follower.update_due() or busy
             busy = await follower.backfill.fill() or busy
             if self._phase == Phase.REBUILDING and not self._writer.holding:

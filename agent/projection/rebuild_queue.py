@@ -33,9 +33,8 @@ class RebuildQueue:
 
     def begin(self, window: MaterialisedWindow, *, served: bool) -> None:
         """Add a window; it is filled under a new key."""
-        filling = Filling(
-            window.placed, window.keys.filling(*window.id, secrets.token_hex(6)), served
-        )
+        key = window.keys.filling(*window.id, secrets.token_hex(6))
+        filling = Filling(window.placed, key, served, wide=window.needs_wide)
         window.filling = filling
         if not filling.refreshes:
             self._counts.refills += 1
@@ -48,7 +47,9 @@ class RebuildQueue:
         if filling is None:
             return False
         change.unlink(filling.key)
-        restarted = Filling(filling.placed, filling.key, filling.served, filling.in_place)
+        restarted = Filling(
+            filling.placed, filling.key, filling.served, filling.in_place, window.needs_wide
+        )
         self._fillings[self._fillings.index(filling)] = window.filling = restarted
         self._to_count(restarted)
         return True
@@ -115,7 +116,7 @@ class RebuildQueue:
         if filling.filled:
             change.move(filling.key, window.key)
         change.unlink(window.meta)
-        fields = meta_of(filling.placed) | {TENURE: self.tenure}
+        fields = meta_of(filling.placed, wide=filling.wide) | {TENURE: self.tenure}
         if window.outdated and filling.since is not None:
             fields[AS_OF] = as_of_text(filling.since.as_of)
         change.fields(window.meta, fields)
@@ -126,7 +127,7 @@ class RebuildQueue:
         filling = window.filling
         assert filling is not None
         self._fillings.remove(filling)
-        window.filling = None
+        window.filling, window.wide = None, filling.wide
         if window.placed.computed:
             window.members = filling.members
             window.included = filling.since if window.outdated else None

@@ -50,6 +50,7 @@ class Filling:
     key: the new sorted set; it exists once `filled` is set, unless all its members were removed.
     served: the window's present set is served meanwhile, and gets all changes too.
     in_place: the old set was deleted to make room for it, so Redis has had room for as much.
+    wide: the new set uses the headroom of the score encoding.
     after: the last member that the scan has written. scanned: whether the scan has ended.
     strings_cursor: where the search for strings of deleted counters is; None when it has ended.
     members: how many the scan has written.
@@ -65,6 +66,7 @@ class Filling:
     key: str
     served: bool = False
     in_place: bool = False
+    wide: bool = False
     since: Included | None = None
     at_ms: int = 0
     scan: SlidingScan | None = None
@@ -104,6 +106,8 @@ class MaterialisedWindow:
     stored: whether its space has cells, as far as is known.
     filling: its backfill; None where the set is complete.
     shrank: whether members were removed since the set was last found missing.
+    wide: the served set uses the headroom of the score encoding. needs_wide: new sets must.
+    reached_limit: a score at the limit was written since the last check for clamping began.
 
     Of a computed window:
     outdated: whether it must be computed again.
@@ -117,6 +121,9 @@ class MaterialisedWindow:
     stored: bool
     filling: Filling | None = None
     shrank: bool = False
+    wide: bool = False
+    needs_wide: bool = False
+    reached_limit: bool = False
     outdated: bool = False
     included: Included | None = None
     begun_s: float = -inf

@@ -30,6 +30,7 @@ from agent.ranks.keys import (
     as_of_in,
     as_of_text,
     fits,
+    is_wide,
     meta_of,
     texts,
 )
@@ -43,7 +44,11 @@ class ClockWentBack(Exception):
 
 
 class MaterialisedWindows:
-    """All materialised windows, as of the watermark's lsn."""
+    """All materialised windows, as of the watermark's lsn.
+
+    clamp_suspects: windows to check for clamped scores, each with the offset to continue at.
+    clamped: windows with a score beyond their headroom.
+    """
 
     def __init__(
         self, policy: Policy, keys: Keys, counts: Counts, clock: Clock, memory: Memory
@@ -52,6 +57,9 @@ class MaterialisedWindows:
         self._keys = keys
         self.rebuild_queue = RebuildQueue(counts, clock, memory)
         self.outdated: dict[WindowId, None] = {}
+        self.clamp_suspects: dict[WindowId, int] = {}
+        self.clamped: set[WindowId] = set()
+        self._to_widen: set[WindowId] = set()
         self.clock = clock
         self._boards: dict[str, dict[str, MaterialisedWindow]] = {}
         self._by_space: dict[bytes, MaterialisedWindow] = {}
@@ -141,6 +149,8 @@ class MaterialisedWindows:
         if self._by_space.get(window.placed.space) is window:
             del self._by_space[window.placed.space]
         self.outdated.pop(window.id, None)
+        self.clamped.discard(window.id)
+        self._to_widen.discard(window.id)
 
     # --- comparison with Redis ----------------------------------------------------------------
 
@@ -173,6 +183,9 @@ class MaterialisedWindows:
     ) -> None:
         """Serve the set that Redis has, and queue the window if that set is old."""
         window.expire(change, self.clock)
+        window.wide = window.needs_wide = is_wide(meta, window.placed)
+        if window.stored:
+            self.clamp_suspects[window.id] = 0
         ours = meta.get(TENURE) == self.rebuild_queue.tenure
         if not window.placed.computed:
             if not ours:
@@ -184,7 +197,7 @@ class MaterialisedWindows:
             change.fields(window.meta, {AS_OF: as_of_text(as_of)})
         if as_of is not None:
             window.included = Included({}, -1, as_of)
-        expected = meta_of(window.placed)
+        expected = meta_of(window.placed, wide=window.wide)
         moved = any(meta.get(name) != value for name, value in expected.items())
         if as_of is not None or moved or window.placed.definition.half_life_ms:
             self.mark_outdated(window)
@@ -221,6 +234,12 @@ class MaterialisedWindows:
             self.rebuild_queue.begin(window, served=True)
         return True
 
+    def widen(self, window: MaterialisedWindow) -> None:
+        """Schedule a refill of a window that needs its headroom; `update_due` begins it."""
+        if not window.needs_wide:
+            window.needs_wide = True
+            self._to_widen.add(window.id)
+
     # --- changes ----------------------------------------------------------------------------
 
     def follow(
@@ -245,7 +264,11 @@ class MaterialisedWindows:
     def _become(self, placed: BoardWindow, stored: bool, change: Change) -> None:
         """Begin a window, or change it to the present definition of its board."""
         window = self.find((placed.board.name, placed.window.id))
-        if window is not None and fits(meta_of(window.placed), placed):
+        if (
+            window is not None
+            and window.placed.encoding.b == placed.encoding.b
+            and fits(meta_of(window.placed), placed)
+        ):
             expired_ms = window.placed.expires_ms
             window.placed = placed
             window.stored = window.stored or stored
@@ -263,7 +286,11 @@ class MaterialisedWindows:
         self._begin(window, change)
 
     def update_due(self, change: Change) -> bool:
-        """Begin and end the windows that are due; returns whether that was all."""
+        """Begin, widen and end the windows that are due; returns whether that was all."""
+        while self._to_widen:
+            narrow = self.find(self._to_widen.pop())
+            if narrow is not None and not self.rebuild_queue.restart(narrow, change):
+                self.refill(narrow, change, serve=True)
         now_ms = self._now_ms()
         names = self._next_looks.due(now_ms, BOARDS_DUE_MAX)
         for name in names:
@@ -375,14 +402,33 @@ class MaterialisedWindows:
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
     ) -> None:
         """Add the steps that set scores in one of a window's sets."""
-        change.add(key, pairs)
+        change.add(key, self._encoded(window, key, pairs))
         ttl_ms = window.ttl_ms(self.clock)
         if ttl_ms is not None:
             change.expire(key, ttl_ms)
 
+    def _encoded(self, window: MaterialisedWindow, key: str, pairs: list[bytes]) -> list[bytes]:
+        """Scores and members as one set stores them; notes scores that it can't hold."""
+        declared, filling = window.placed.encoding, window.filling
+        composites = list(map(int, pairs[::2]))
+        greatest = max(declared.score_of(max(composites)), -declared.score_of(min(composites)))
+        if greatest >= declared.score_limit:
+            window.reached_limit = True
+            self.clamp_suspects.setdefault(window.id, 0)
+        wide = filling.wide if filling is not None and key == filling.key else window.wide
+        if not wide and greatest <= declared.score_limit >> declared.headroom:
+            return pairs
+        self.widen(window)
+        stored, encoded = declared.in_redis(wide=wide), list(pairs)
+        encoded[::2] = [
+            b"%d" % stored.composite(declared.score_of(each), declared.reached_ms_of(each) or 0)
+            for each in composites
+        ]
+        return encoded
+
     def describe(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that rewrite a complete window's meta and expiry."""
-        fields = meta_of(window.placed) | {TENURE: self.rebuild_queue.tenure}
+        fields = meta_of(window.placed, wide=window.wide) | {TENURE: self.rebuild_queue.tenure}
         if window.included is not None:
             fields[AS_OF] = as_of_text(window.included.as_of)
         change.unlink(window.meta)

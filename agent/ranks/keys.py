@@ -111,11 +111,11 @@ class Keys:
         return [(board, id_) for id_ in windows]
 
 
-def meta_of(placed: BoardWindow) -> dict[str, str]:
+def meta_of(placed: BoardWindow, *, wide: bool = False) -> dict[str, str]:
     """The meta of a window. Sets with equal metas have numbers with equal meanings."""
     encoding, window = placed.encoding, placed.window
     return {
-        "b": str(encoding.b),
+        "b": str(encoding.b - encoding.headroom if wide else encoding.b),
         "ties": encoding.ties,
         "epoch_ms": str(encoding.epoch_ms),
         "tick_ms": str(encoding.tick_ms),
@@ -128,12 +128,17 @@ def meta_of(placed: BoardWindow) -> dict[str, str]:
     }
 
 
+def is_wide(meta: Mapping[str, str], placed: BoardWindow) -> bool:
+    """Whether a meta describes a set that uses the window's headroom."""
+    encoding = placed.encoding
+    return encoding.headroom > 0 and meta.get("b") == str(encoding.b - encoding.headroom)
+
+
 def fits(meta: Mapping[str, str], placed: BoardWindow) -> bool:
     """Whether a meta describes the numbers of this window, as its board is defined now."""
     moving = MOVING_FIELDS if placed.slides else ()
-    return all(
-        meta.get(name) == value for name, value in meta_of(placed).items() if name not in moving
-    )
+    expected = meta_of(placed, wide=is_wide(meta, placed))
+    return all(meta.get(name) == value for name, value in expected.items() if name not in moving)
 
 
 def texts(fields: Fields) -> dict[str, str]:

@@ -53,7 +53,7 @@ async def read_outliers(ranks: Ranks, placed: BoardWindow, offset: int, limit: i
     if not rest:
         return Outliers((), total, 0, None, look.as_of)
     numbers, flagged, first, better, flat = rest
-    entries = ranked(look.encoding, first, better, flat)
+    entries = ranked(look, first, better, flat)
     fence = fence_of(*numbers, low=look.encoding.low)
     return Outliers(entries, total, flagged, fence, look.as_of)
 

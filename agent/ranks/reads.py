@@ -47,7 +47,7 @@ class Ranked(NamedTuple):
     reached_ms: the start of the tick in which the score was reached; None with ties `shared` and
         `member`, which keep no time.
     clamped: the score stands at the end of what Redis carries; the true one may lie beyond.
-    composite: the Redis score.
+    composite: its sort key in the window's own encoding, whether or not the set is wide.
     """
 
     rank: int
@@ -81,13 +81,14 @@ class View(NamedTuple):
 class Look:
     """The answer of a script about a window; `lsn` and `as_of` as in `View`.
 
-    encoding: decodes the scores.
+    encoding: decodes the scores of the set. declared: the window's own encoding.
     rest: the answer after watermark and meta; empty for an empty window.
     """
 
     lsn: int
     as_of: Mapping[str, int | None]
     encoding: ScoreEncoding
+    declared: ScoreEncoding
     rest: Sequence[Any]
 
 
@@ -106,6 +107,17 @@ class Query(NamedTuple):
     one: bytes | int
     other: bytes
     many: int
+
+    @property
+    def has_composite(self) -> bool:
+        """Whether `one` is a composite."""
+        return self.what in ("before", "after")
+
+    def recoded(self, look: Look) -> Query:
+        """The same query in the encoding of the set that was read."""
+        if not self.has_composite:
+            return self
+        return self._replace(one=look.encoding.recode(int(self.one), look.declared))
 
 
 class Projection(Protocol):
@@ -203,7 +215,7 @@ class Ranks:
         ]
         there.sort(reverse=not look.encoding.low)
         flat = [part for score, name in there for part in (name, score)]
-        return View(ranked(look.encoding, 0, 0, flat), len(there), look.lsn, look.as_of)
+        return View(ranked(look, 0, 0, flat), len(there), look.lsn, look.as_of)
 
     async def _ask(self, placed: BoardWindow, query: Query) -> View:
         return await self._coalescer.ask(_subject(placed), (placed, query))
@@ -218,11 +230,17 @@ class Ranks:
             return first + await self.views(placed, queries[QUERIES_MAX:])
         arguments = [argument for query in queries for argument in query]
         look = await self.look(RANKS, placed, arguments)
+        stored = look.encoding
+        if stored.b != placed.encoding.b and any(query.has_composite for query in queries):
+            arguments = [part for query in queries for part in query.recoded(look)]
+            look = await self.look(RANKS, placed, arguments)
+            if look.encoding.b != stored.b:
+                raise _rebuilding(f"window {placed.window.id!r} was rebuilt during the read")
         if not look.rest:
             return [View((), 0, look.lsn, look.as_of)] * len(queries)
         total, pages = look.rest
         return [
-            View(ranked(look.encoding, first, better, flat), total, look.lsn, look.as_of, first)
+            View(ranked(look, first, better, flat), total, look.lsn, look.as_of, first)
             for first, better, flat in pages
         ]
 
@@ -251,7 +269,7 @@ class Ranks:
             if value is not None
         }
         if not meta and await self._is_empty(placed):
-            return Look(lsn, as_of, placed.encoding, ())
+            return Look(lsn, as_of, placed.encoding, placed.encoding, ())
         if not meta and self._projector.lacks_room((name, window)):
             raise _rebuilding(f"the rank store has no room for {window!r} of board {name!r}")
         if not fits(meta, placed):
@@ -260,7 +278,7 @@ class Ranks:
             raise _rebuilding(f"the rank store has lost window {window!r} of board {name!r}")
         if AS_OF in meta:
             as_of = as_of_in(meta[AS_OF])
-        return Look(lsn, as_of, encoding_in(meta), rest)
+        return Look(lsn, as_of, encoding_in(meta), placed.encoding, rest)
 
     async def _newest(
         self, script: Script, keys: Sequence[Argument], arguments: Sequence[Argument]
@@ -335,10 +353,10 @@ def _rebuilding(detail: str) -> Unavailable:
     )
 
 
-def ranked(
-    encoding: ScoreEncoding, first: int, better: int, flat: Sequence[Any]
-) -> tuple[Ranked, ...]:
+def ranked(look: Look, first: int, better: int, flat: Sequence[Any]) -> tuple[Ranked, ...]:
     """The entries of a page that begins at position `first`, counted from 0."""
+    encoding, declared = look.encoding, look.declared
+    wide = encoding.b != declared.b
     shared = encoding.ties == "shared"
     limit = encoding.score_limit
     entries = []
@@ -358,7 +376,7 @@ def ranked(
                 score=score,
                 reached_ms=encoding.reached_ms_of(composite),
                 clamped=abs(score) >= limit,
-                composite=composite,
+                composite=declared.recode(composite, encoding) if wide else composite,
             )
         )
     return tuple(entries)

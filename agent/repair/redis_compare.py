@@ -39,6 +39,7 @@ from agent.ranks.keys import (
     TENURE,
     Watermark,
     fits,
+    is_wide,
     meta_of,
     texts,
     watermark_in,
@@ -312,12 +313,17 @@ class WindowComparer:
         if not members:
             return {}
         scores = await self._client.command("ZMSCORE", self._key, *members)
+        declared = stored = self._placed.encoding
+        if declared.headroom:
+            meta_key = self._client.keys.meta(self._board, self._placed.window.id)
+            (meta,) = await self._client.hashes([meta_key])
+            stored = declared.in_redis(wide=is_wide(texts(meta), self._placed))
         strings: Sequence[bytes | None] = [None] * len(members)
         if self._board == COUNTERS:
             strings = await self._client.command("MGET", *map(self._client.keys.counter, members))
         return {
             name: RankEntry(
-                None if score is None else int(float(score)),
+                None if score is None else declared.recode(int(float(score)), stored),
                 None if text is None else text.decode(errors="replace"),
             )
             for name, score, text in zip(members, scores, strings, strict=True)
@@ -379,7 +385,7 @@ async def compare_keys(
     Raises:
         redis.exceptions.RedisError, OSError: Redis does not answer.
     """
-    expected = meta_of(window.placed)
+    expected = meta_of(window.placed, wide=window.wide)
     if not window.placed.computed:
         expected[TENURE] = windows.rebuild_queue.tenure
     else:  # these fields move when the window is computed

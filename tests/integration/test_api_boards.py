@@ -223,6 +223,9 @@ async def test_what_was_counted_after_a_reset_that_the_loser_had_heard_of_is_sho
     assert (shown["generation"], lost["generation"], lost["members"]) == (1, 0, 2)
     page_ = await lost_of(api, "lost-reset", "limit=1")
     assert (page_["generation"], page_["next"]) == (1, "m1")
+    assert [e["member"] for e in (await lost_of(api, "lost-reset", "after=m1"))["entries"]] == [
+        "m2"
+    ]
     assert [e["member"] for e in page_["entries"]] == ["m1"]
     rest = await lost_of(api, "lost-reset", "cursor=m1")
     assert [e["member"] for e in rest["entries"]] == ["m2"]

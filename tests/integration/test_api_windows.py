@@ -88,8 +88,8 @@ async def test_a_time_in_seconds_is_refused(api: Api, at: float) -> None:
     await api.define("b", rule="sum", windows=WINDOWS)
     for key in ({}, {"key": "k"}):
         refused = await api.post("/v1/boards/b/entries", {"member": "m", "add": 1, "at": at, **key})
-        assert (refused.status, refused.code) == (400, "malformed"), refused.body
-        assert "in seconds" in refused.body["detail"]
+        assert (refused.status, refused.code) == (422, "out_of_range"), refused.body
+        assert "milliseconds" in refused.body["detail"]
 
 
 async def test_grace_and_what_comes_after_it(api: Api) -> None:
@@ -130,7 +130,7 @@ async def test_a_window_that_is_kept_no_longer(api: Api) -> None:
     for path in ("entries", "entries/m"):
         gone = await api.get(f"/v1/boards/b/{path}?window=day:2026-11-30")
         assert (gone.status, gone.code) == (404, "unknown_window")
-        assert "was kept until 2026-12-02T23:10:00.000Z" in gone.body["detail"]
+        assert "2026-12-02T23:10:00.000Z" in gone.body["detail"]
     assert await windows(api, "b") == [("day:2026-12-03", "open")]
 
 
@@ -171,7 +171,6 @@ async def test_unknown_windows(api: Api) -> None:
     assert await scores(api, "b", "all") == {}
 
 
-@pytest.mark.usefixtures("patient")
 async def test_ranks_of_a_write_are_those_of_a_window(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS)
     await written(api, "b", member="old", add=100, at="2026-11-01T00:00:00Z")

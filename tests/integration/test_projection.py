@@ -233,7 +233,7 @@ async def test_scores_beyond_the_scale_are_clamped_and_counted(agent: Rig) -> No
     async with agent.projecting():
         await agent.projected("points")
         entry = (await agent.ranks.page(agent.placed("points"), 0, 1)).entries[0]
-        assert (entry.score, entry.clamped) == (1023, True)
+        assert (entry.score, entry.clamped) == (4095, True)  # 2 bits of headroom
         assert agent.projector.status().counts.clamped >= 1
 
 

@@ -162,5 +162,7 @@ def test_the_window_all_spans_history() -> None:
 
 def test_a_range_of_zero_alone_leaves_all_bits_to_the_time() -> None:
     encoding = encoding_of(Definition(rule="sum", score=ScoreRange(0, 0)))
-    assert encoding == ScoreEncoding("first", low=False, b=53, epoch_ms=ALL_START_MS, tick_ms=1)
+    assert encoding == ScoreEncoding(
+        "first", low=False, b=53, epoch_ms=ALL_START_MS, tick_ms=1, headroom=10
+    )
     assert encoding.score_of(encoding.composite(0, ALL_START_MS + 5)) == 0

@@ -201,5 +201,5 @@ def test_ring_members() -> None:
 def test_composites(name: str, score: int, at_ms: int, frozen: str) -> None:
     window = ALL.at(at_ms)
     assert window is not None
-    encoding = encoding_of(SCALES[name], window, ALL.span_ms)
+    encoding = encoding_of(SCALES[name], window, ALL.span_ms).in_redis(wide=False)
     assert str(encoding.composite(score, at_ms)) == frozen

@@ -94,7 +94,7 @@ def test_meta_is_frozen() -> None:
     shared = placed(Definition(rule="latest", ties="shared"))
     assert keys.meta_of(shared)["b"] == "0"
     for made in (low, narrow, shared):
-        assert keys.encoding_in(keys.meta_of(made)) == made.encoding
+        assert keys.encoding_in(keys.meta_of(made)) == made.encoding.in_redis(wide=False)
         assert keys.fits(keys.meta_of(made) | {"tenure": "x"}, made)
         assert not keys.fits(keys.meta_of(made) | {"start_ms": "1"}, made)
         assert not keys.fits({}, made)
