@@ -13,7 +13,9 @@ from agent.supervisor import CANNOT_START, run
 def main(arguments: list[str] | None = None) -> int:
     """Run the agents of this machine; the exit code is 0 after a clean stop, else 2."""
     parser = argparse.ArgumentParser(prog="python -m agent", description=__doc__)
-    parser.add_argument("--config", type=Path, required=True, help="the agent's TOML file")
+    parser.add_argument(
+        "--config", type=Path, required=True, help="path to the TOML configuration file"
+    )
     try:
         return run(parser.parse_args(arguments).config)
     except (ConfigError, StoreError) as error:

@@ -279,7 +279,7 @@ def start_tracing(agent: str) -> Tracing | None:
     try:
         from agent.tracing import Tracing  # noqa: PLC0415 -- its libraries are optional
     except ImportError:
-        log.warning("no_traces", hint="install the extra 'otel'")
+        log.warning("no_traces", hint="install the 'otel' extra")
         return None
     return Tracing(agent)
 
@@ -341,7 +341,7 @@ def _ending(
                     folder, replace(token, log=life.log, boot=life.boot, file=file_id(store.path))
                 )
             except (OSError, sqlite3.Error) as error:
-                lost = "its files are gone, and what no other agent has with them"
+                lost = "the data files are missing; unreplicated writes are lost"
                 effect = "new incarnation" if store.path.exists() else lost
                 log.warning("clean_end_not_recorded", error=str(error), effect=effect)
 

@@ -25,13 +25,14 @@ _NO_OVERRIDE = Override(0, NEVER_MS, (), "", "")
 
 
 class CertificateAnswer(msgspec.Struct):
-    """One version of a window's final.
+    """One certified version of a window's final standings.
 
-    `mode` is `unanimous`, or `override` where an operator began the version: then `without` names
-    the agents it left out, `reason`, `by` (a token's name) and `began_at` say why, who and when.
-    `members` is how many rows there are. `agents` are those that had to agree; how many where their
-    names are too long to be kept. `certified_at` is by agent, those that adopted it among them.
-    `order` is in the final of one shard alone: by what it is merged with the others.
+    mode: `unanimous`, or `override` if an operator started this version.
+    without, reason, by, began_at: an override's excluded agents, reason, token name and time.
+    members: the number of rows.
+    agents: the agents required to agree, or their count if the names are too long to store.
+    certified_at: when each agent certified or adopted this version.
+    order: the sort parameters for merging shards; present only for a single shard.
     """
 
     version: int
@@ -48,7 +49,7 @@ class CertificateAnswer(msgspec.Struct):
 
 
 class PendingFinal(msgspec.Struct):
-    """A version that is not certified yet, and the agents that it waits for."""
+    """A version awaiting certification, and the agents it is waiting for."""
 
     version: int
     without: list[str]

@@ -47,7 +47,7 @@ _log = structlog.get_logger(__name__)
 
 
 class KeyAnswer(msgspec.Struct):
-    """A public key (Ed25519): its name, itself, and whether it is the one that signs now."""
+    """An Ed25519 public key. `key` is its identifier; `signs` marks the current signing key."""
 
     key: str
     public_key: str
@@ -55,7 +55,7 @@ class KeyAnswer(msgspec.Struct):
 
 
 class KeysAnswer(msgspec.Struct):
-    """The public keys of the ring's secrets that this agent knows, the signing one first."""
+    """The public keys derived from this agent's ring secrets, with the signing key first."""
 
     ring: str
     keys: list[KeyAnswer]
@@ -65,7 +65,7 @@ def is_export(call: Call) -> bool:
     """Whether the client asks for JSON lines, by `format` or by Accept."""
     asked = call.query["format"]
     if asked not in (None, "json", "jsonl"):
-        raise Malformed(f"format: {asked[:40]!r} is neither json nor jsonl")
+        raise Malformed(f"format: expected json or jsonl, got {asked[:40]!r}")
     return asked == "jsonl" or (
         asked is None and JSON_LINES in call.request.headers.get("Accept", "")
     )
@@ -110,7 +110,7 @@ async def _begun(call: Call, rows: int, headers: Mapping[str, str]) -> web.Strea
     """Send the head of an export with so many rows; Malformed if its `offset` is beyond them."""
     offset = call.query["offset"]
     if offset > rows:
-        raise Malformed(f"offset: {offset} is beyond the {rows} rows of this final")
+        raise Malformed(f"offset: {offset} exceeds the {rows} rows of the final standings")
     call.hold(call.services.exports, 1)
     response = web.StreamResponse(headers={**headers, "Content-Type": JSON_LINES})
     await response.prepare(call.request)
@@ -226,7 +226,7 @@ def _lines(
     """The lines of one chunk of a copy (its space and hash), those before `offset` left out."""
     chunk = chunk_of(snapshot, *final, number)
     if chunk is None:
-        raise ValueError(f"chunk {number} of the final is not here any more")
+        raise ValueError(f"chunk {number} of the final standings is no longer stored on this agent")
     first = max(offset, number * CHUNK_ROWS)
     rows = unpack_chunk(chunk)[first - number * CHUNK_ROWS :]
     shown = (row.erased() if row.member is not None and erased(row.member) else row for row in rows)
@@ -251,7 +251,7 @@ def _header(ring: str, requested: RequestedFinal, certificate: Certificate) -> H
 
 @Route("GET", "/v1/ring/keys", "read", boards="any")
 async def show_keys(call: Call) -> KeysAnswer:
-    """List the public keys that exports of finals are signed with."""
+    """List the public keys for verifying exported final standings."""
     services = call.services
     ring = ring_name(services.config.ring.name)
     keys = [Signer(secret, ring).public_key for secret in services.peers.secrets.current()]

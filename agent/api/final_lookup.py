@@ -25,19 +25,19 @@ from agent.store.snapshot import SqliteSnapshot
 
 Result = TypeVar("Result")
 LACKS = {
-    Lack.CLOSE: "has not closed it yet, as far as this agent knows",
+    Lack.CLOSE: "has not reported closing the window",
     Lack.SETTLE: "has not confirmed that it has all entries",
-    Lack.AGREE: "has other standings than most agents",
+    Lack.AGREE: "has standings that differ from the majority",
     Lack.FREEZE: "has not copied the standings yet",
     Lack.CERTIFY: "has not certified the copied standings yet",
     Lack.NOTHING: "",
 }
 
 
-GOES_ON = "POST .../certify goes on without an agent that is down"
+GOES_ON = "use POST .../certify to exclude an unreachable agent"
 CLOSES = (
-    "an agent closes it when its grace is over, and in a ring of one or two agents not before its"
-    " clock has run for keeping.clock_settle_s, 10 minutes"
+    "an agent closes a window after its grace period; in a ring of one or two agents, its clock"
+    " must also have been stable for keeping.clock_settle_s (default 10 minutes)"
 )
 
 
@@ -68,7 +68,7 @@ def generation_of(call: Call, board: Board) -> int:
         raise NotFound(
             "unknown_generation",
             f"generation: board {board.name!r} is in generation {board.generation}",
-            hint="a reset begins the next one; its cell may still be on its way",
+            hint="a reset starts the next generation; it may not have replicated here yet",
         )
     return asked
 
@@ -112,9 +112,9 @@ async def find_final(call: Call) -> RequestedFinal:
     if requested is None:
         raise refused or NotFound(
             "unknown_window",
-            f"window: {window[:80]!r} of generation {generation} of board {board.name!r} has no"
-            " final here",
-            hint="GET /v1/boards/{board}/windows?generation= lists those that have one",
+            f"window: no final standings for {window[:80]!r} in generation {generation} of board"
+            f" {board.name!r}",
+            hint="GET /v1/boards/{board}/windows?generation= lists the certified windows",
         )
     return requested
 
@@ -168,12 +168,12 @@ def check_held(requested: RequestedFinal, certificate: Certificate) -> None:
             "not_certified",
             f"version: this agent has no rows of version {certificate.version} of"
             f" {requested.window}",
-            hint="ask an agent that was there when it was certified",
+            hint="query an agent that was in the ring when this version was certified",
         )
     raise Unavailable(
         "busy",
-        f"{requested.window} is certified, and its rows are being fetched from the other agents",
-        hint="try again in a second, or ask another agent",
+        f"{requested.window} is certified, but its rows are still being fetched from peers",
+        hint="retry in a second, or use another agent",
     )
 
 
@@ -191,7 +191,7 @@ async def read_rows(
         raise Unavailable(
             "busy",
             f"{requested.window}: {error}",
-            hint="try again in a second, or ask another agent",
+            hint="retry in a second, or use another agent",
         ) from error
 
 
@@ -205,8 +205,8 @@ def check_match(call: Call, tag: str, version: int) -> bool:
     if expected is not None and not is_named(tag, expected):
         raise Changed(
             "final_changed",
-            f"the final has the hash {tag[:16]}... (version {version}), not the one of If-Match",
-            hint="begin anew with what it is now, or ask for the older one with `version`",
+            f"If-Match does not match the final standings (hash {tag[:16]}..., version {version})",
+            hint="restart from the first row, or request the earlier `version`",
         )
     return not_modified(call.request, tag)
 
@@ -229,14 +229,15 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
     if not certifiable(placed) or placed.slides:
         return NotFound(
             "not_certified",
-            f"{requested.window} of board {requested.board.name!r} gets no final",
-            hint="hours, days, weeks, months and seasons do, unless the definition says"
-            ' "certify": false, and not on `trend` boards',
+            f"{requested.window} of board {requested.board.name!r} is not eligible for"
+            " certification",
+            hint="hours, days, weeks, months and seasons are certified, except on `trend` boards"
+            " or when `certify` is false",
         )
     if stage == "open":
         closes = rfc3339(placed.closes_ms)
         return NotFound(
-            "not_certified", f"{requested.window} is open, and takes entries until {closes}"
+            "not_certified", f"{requested.window} is open and accepts entries until {closes}"
         )
     seeds = call.services.peers.awaited_seeds()
     if seeds and requested.final.override is None:
@@ -250,8 +251,8 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
         older = requested.generation
         nothing = NotFound(
             "not_certified",
-            f"{requested.window} is {stage} here, and nothing was counted in it: there is no final",
-            hint=f"before its resets the board was in generation {older - 1}: ask for `generation`"
+            f"{requested.window} is {stage} and has no entries, so it has no final standings",
+            hint=f"the board was reset; use `generation` to read generation {older - 1}"
             if older
             else "",
         )
@@ -261,17 +262,18 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
     if not names:
         return NotFound(
             "not_certified",
-            f"{requested.window} is {stage} here; every agent still in the ring was excluded"
-            " from this final",
-            hint="POST .../certify with fewer agents, or none, in `without` takes them in again",
+            f"{requested.window} is {stage} on this agent; an override excluded every remaining"
+            " agent",
+            hint="to include them again, POST .../certify with fewer agents in `without`",
         )
     override = requested.final.override
     version = ""
     if override is not None:
         without = ", ".join(override.without) or "no agent"
-        version = f" version {override.version} was begun without {without};"
+        version = f" version {override.version} excludes {without};"
     return NotFound(
         "not_certified",
-        f"{requested.window} is {stage} here;{version} it waits for {names}: {LACKS[waiting.lack]}",
+        f"{requested.window} is {stage} on this agent;{version} waiting for {names}:"
+        f" {LACKS[waiting.lack]}",
         hint=CLOSES if waiting.lack == Lack.CLOSE else GOES_ON,
     )

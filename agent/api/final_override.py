@@ -34,13 +34,15 @@ WITHOUT_MAX = 64
 
 
 class FinalAgent(msgspec.Struct):
-    """How far one agent is with a window, as this agent knows.
+    """One agent's certification progress, as known to the responding agent.
 
-    `state` is that with the version in the making, or the newest one. `agrees`: its digest is this
-    agent's; null where one of them has said none. `without`: it is left out. `waited_for`: it has
-    still to do something for the version. `contact` is ok, suspect or down, null for this agent
-    itself and for one that was never met; `last_exchange` is when it was last reached. `as_of` is
-    up to when this agent includes what it wrote: what it took later is not known here.
+    state: its stage in the pending version, or otherwise in the newest one.
+    agrees: whether both agents' digests match; null until both have published one.
+    without: whether it is excluded.
+    waited_for: whether certification is waiting for it.
+    contact: ok, suspect or down; null for the responding agent and for peers never contacted.
+    last_exchange: when it was last reached.
+    as_of: the time up to which its writes have been replicated here.
     """
 
     agent: str
@@ -55,11 +57,12 @@ class FinalAgent(msgspec.Struct):
 
 
 class OverrideAnswer(msgspec.Struct):
-    """The next version of a window's final, which begins now, or with `dry_run` would.
+    """The new version of a window's final standings, or a preview with `dry_run`.
 
-    `without` names the agents that it leaves out, `waits_for` those that have still to do something
-    for it. `says` is what happens, as sentences. `refuses` is there with `dry_run`: why it would be
-    refused, null where it would not.
+    without: the excluded agents.
+    waits_for: the agents that certification is waiting for.
+    says: a human-readable description of the effects.
+    refuses: only with `dry_run`; why the request would be rejected, or null.
     """
 
     board: str
@@ -75,7 +78,7 @@ class OverrideAnswer(msgspec.Struct):
 
 
 class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The regions or agents to leave out, and why. `revise`: replace a certified final."""
+    """The regions or agents to exclude, and why. Set `revise` to replace a certified version."""
 
     without: Annotated[list[str], msgspec.Meta(max_length=WITHOUT_MAX)] = []
     reason: str = ""
@@ -128,11 +131,11 @@ async def _names(services: Services, _: None) -> list[str]:
     lacking=("final_conflict",),
 )
 async def certify_window(call: Call) -> OverrideAnswer:
-    """Begin the next version of a window's final, without agents that are down."""
+    """Start a new version of the final standings, optionally excluding unreachable agents."""
     request = await call.decode(OverrideRequest, optional=True)
     requested = await find_final(call)
     if requested.empty and call.services.shards.count > 1:  # the other shards decide
-        raise _conflict(f"nothing was counted in {requested.window} here")
+        raise _conflict(f"{requested.window} has no entries on this agent")
     state, final = call.services.queue.state, requested.final
     members = {agent.name: agent.region for agent in state.ring.active()}
     newest = max((version for version, _ in final.certificates), default=0)
@@ -173,8 +176,8 @@ async def _named(services: Services, without: list[str]) -> tuple[str, ...]:
         if name not in known:
             raise NotFound(
                 "unknown_agent",
-                f"without: {name[:80]!r} is neither an agent of the ring nor a region",
-                hint="'tallyring ring status' lists them; a removed agent is never waited for",
+                f"without: {name[:80]!r} is not a known agent or region",
+                hint="'tallyring ring status' lists the agents; removed agents need no exclusion",
             )
     agents = services.queue.state.ring.active()
     return tuple(agent.name for agent in agents if {agent.name, agent.region} & {*without})
@@ -191,28 +194,28 @@ def _check(
     state, placed = call.services.queue.state, requested.placed
     final, in_force = requested.final, requested.final.in_force
     if placed is None or state.catalog.placed(requested.space) is None or not certifiable(placed):
-        raise _conflict(f"{requested.window} gets no final, or none any more")
+        raise _conflict(f"{requested.window} is not eligible for certification")
     if placed.slides or not is_closed(requested.space, state.agent, state):
         closes = rfc3339(placed.closes_ms)
         raise _conflict(
-            f"{requested.window} is not closed here: it takes entries until {closes}",
-            hint="after that it closes once this agent's clock is confirmed: see `tallyring final`",
+            f"{requested.window} is not closed on this agent; it accepts entries until {closes}",
+            hint="closing also requires a confirmed clock; see 'tallyring final'",
         )
     if state.marks.collects(requested.space):
-        raise _conflict(f"the entries of {requested.window} are kept no longer")
+        raise _conflict(f"the entries of {requested.window} have expired")
     if requested.empty:
-        raise _conflict(f"nothing was counted in {requested.window} here")
+        raise _conflict(f"{requested.window} has no entries on this agent")
     if state.agent in without:
         raise OutOfRange(
             "not_excludable",
-            f"without: {state.agent!r} is the agent that is asked",
-            hint="ask one that stays in",
+            f"without: agent {state.agent!r} cannot exclude itself",
+            hint="send the request to an agent that is not excluded",
         )
     certified = in_force is not None and in_force.version >= final.version
     if in_force is not None and certified and not request.revise:
         raise _conflict(
             f"{requested.window} is certified as version {in_force.version}",
-            "with revise, a version begins that has what came late",
+            "set `revise` to start a new version that includes late entries",
         )
     lacking = waits(requested.space, final, state)
     if request.without and not without:  # they serve other shards
@@ -226,10 +229,10 @@ def _check(
     if not without:
         raise _conflict(
             f"{requested.window} is not certified yet, and `without` is empty",
-            "name in `without` the region or the agent that is down",
+            "list the unreachable region or agent in `without`",
         )
     if override is not None and set(override.without) == set(without):
-        raise _conflict(f"version {override.version} leaves them out already")
+        raise _conflict(f"version {override.version} already excludes these agents")
     if lacking.lack == Lack.CERTIFY or not set(lacking.agents) & set(without):
         raise _not_awaited(requested, without, lacking)
 
@@ -238,8 +241,8 @@ def _not_awaited(requested: RequestedFinal, without: Sequence[str], lacking: Wai
     """The refusal of a version that leaves out agents which do not delay it."""
     names = ", ".join(lacking.agents)
     return _conflict(
-        f"{requested.window} does not wait for {', '.join(without)}",
-        f"it waits for {names}: {LACKS[lacking.lack]}" if names else "",
+        f"{requested.window} is not waiting for {', '.join(without)}",
+        f"waiting for {names}: {LACKS[lacking.lack]}" if names else "",
     )
 
 
@@ -309,26 +312,24 @@ def _says(
     begins = "would begin" if call.query["dry_run"] else "begins"
     left = ", ".join(agent.agent for agent in agents if not agent.without) or "no agent"
     sentences = [
-        f"{requested.window} is {stage} here",
+        f"{requested.window} is {stage} on this agent",
         f"version {override.version} {begins}: {left} must agree",
     ]
     for agent in agents:
         if agent.without:
             upto = (
-                "nothing that it wrote"
-                if agent.as_of is None
-                else f"what it wrote up to {agent.as_of}"
+                "none of its writes" if agent.as_of is None else f"its writes up to {agent.as_of}"
             )
             sentences.append(
-                f"{agent.agent} is left out: the final has {upto}, as far as the other agents have"
-                " it; what it took later is listed as late once it is back"
+                f"{agent.agent} is excluded: the final standings include {upto}, as replicated to"
+                " the other agents; its remaining entries are listed as late when it reconnects"
             )
         elif agent.waited_for and agent.contact == "down":
-            sentences.append(f"{agent.agent} is needed, and is down")
+            sentences.append(f"{agent.agent} is required but unreachable")
     in_force = requested.final.in_force
     if in_force is not None:
         sentences.append(
-            f"version {in_force.version} stays in force until version {override.version} is"
+            f"version {in_force.version} remains current until version {override.version} is"
             " certified"
         )
     return sentences

@@ -48,21 +48,22 @@ from agent.replica.state import State
 from agent.store.finals import chunk_of, rows_of
 from agent.store.snapshot import SqliteSnapshot
 
-ROWS = Query("limit", "integer", "how many to show; default 100", None, 1, PAGE_MEMBERS_MAX)
-VERSION = Query("version", "integer", "of the final; default: the one in force")
-FORMAT = Query("format", "string", "`json`, or `jsonl`: all rows as signed JSON lines")
+ROWS = Query("limit", "integer", "Maximum number of rows; default 100.", None, 1, PAGE_MEMBERS_MAX)
+VERSION = Query("version", "integer", "Certified version; defaults to the current one.")
+FORMAT = Query("format", "string", "`json`, or `jsonl` to export all rows as signed JSON Lines.")
 MATCHES = (
-    ("If-Match", "the ETag of the final that the caller goes on with; another one is a 412"),
-    ("If-None-Match", "the ETag of the final that the caller has; the same one is a 304"),
+    ("If-Match", "Return 412 unless the final standings have this ETag."),
+    ("If-None-Match", "Return 304 if the final standings have this ETag."),
 )
 FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
 LACKING = ("unknown_board", "unknown_window")  # of a shard that had no member in the window
 
 
 class FinalEntry(msgspec.Struct):
-    """A row of a final. `member` is null once it was erased: then `member_digest` is there.
+    """One row of the final standings.
 
-    `banned` is there, and true, where the member is banned now: the final stays as it is.
+    member: null if the member was erased, in which case `member_digest` is present.
+    banned: present and true if the member is currently banned. The certified row does not change.
     """
 
     rank: int
@@ -74,12 +75,15 @@ class FinalEntry(msgspec.Struct):
 
 
 class FinalAnswer(msgspec.Struct):
-    """A page of a window's certified final, best first. `total` is how many rows there are.
+    """A page of a window's certified final standings, in rank order.
 
-    `certificate` is that of the version shown, `history` has the other certified ones, newest
-    first. `pending` is the version that will replace it, null where none is being made. `conflict`:
-    agents have certified different finals under one version. `late` is how many members' live
-    scores differ from the final in force.
+    certificate: the version returned.
+    history: the other certified versions, newest first.
+    pending: the version being certified to replace it, or null.
+    conflict: the newest version has differing certificates, or lacks the entries of an agent that
+        was omitted without an override.
+    late: the number of members whose live score differs from the current final standings.
+    total: the number of rows.
     """
 
     board: str
@@ -96,7 +100,7 @@ class FinalAnswer(msgspec.Struct):
 
 
 class LateEntry(msgspec.Struct):
-    """A member whose live score differs from the final's; null if it is missing there."""
+    """A member whose live and final scores differ. A missing score is null."""
 
     member: str
     final_score: int | None
@@ -105,7 +109,7 @@ class LateEntry(msgspec.Struct):
 
 
 class BannedEntry(msgspec.Struct):
-    """A member of the final that is banned now."""
+    """A member of the final standings who is currently banned."""
 
     rank: int
     member: str
@@ -113,11 +117,11 @@ class BannedEntry(msgspec.Struct):
 
 
 class LateAnswer(msgspec.Struct):
-    """What came after the final in force: a page of two lists, each cut at `offset` and `limit`.
+    """Changes since certification. `offset` and `limit` apply to both lists.
 
-    `late` is how many members' live scores differ: `entries` has them, by name. `banned` is how
-    many members of the final are banned now: `banned_entries` has them, best first. Of very many
-    the first `shown_max` are there to be paged through.
+    late, entries: the count and list of members whose live score differs, sorted by name.
+    banned, banned_entries: the count and list of currently banned members, in rank order.
+    shown_max: the maximum number of items available in each list.
     """
 
     board: str
@@ -209,7 +213,7 @@ def _at(part: FinalAnswer, version: int) -> CertificateAnswer | None:
     statuses=(200, 304),
 )
 async def show_final(call: Call) -> web.StreamResponse:
-    """Show the certified final of a window, a page or all of it as signed JSON lines."""
+    """Get a page of a window's final standings, or export them as signed JSON Lines."""
     exports = is_export(call)
     requested = await find_final(call)
     certificate = certificate_of(call, requested)
@@ -220,7 +224,10 @@ async def show_final(call: Call) -> web.StreamResponse:
     check_held(requested, certificate)
     if exports:
         if call.query["limit"] is not None:
-            raise Malformed("limit: does not go with jsonl", hint="an export has all rows")
+            raise Malformed(
+                "limit: cannot be combined with format=jsonl",
+                hint="an export always contains all rows",
+            )
         return await export(call, requested, certificate, headers)
     return call.answer(await _page(call, requested, certificate), headers=headers)
 
@@ -312,7 +319,7 @@ def _merged_late(call: Call, parts: Sequence[LateAnswer | None]) -> LateAnswer:
     codes=FINAL_CODES,
 )
 async def show_late(call: Call) -> LateAnswer:
-    """Show changes after the final of a window: scores that differ, and new bans."""
+    """List score changes and bans since a window was certified."""
     requested = await find_final(call)
     certificate = certificate_of(call, requested)
     check_held(requested, certificate)

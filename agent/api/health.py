@@ -38,44 +38,45 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
     sentences = region_alarms(services) | services.peers.alarms
     if "fork" in services.queue.refusing_clients:
         fork = services.queue.refusing_clients["fork"]()
-        sentences["fork"] = f"writes are refused: {fork.detail}; {fork.hint}"
+        sentences["fork"] = f"writes are rejected: {fork.detail}; {fork.hint}"
     diverged = [link.name for link in services.peers.status() if link.has_diverged]
     if diverged:
         sentences["diverged"] = (
-            f"this agent and {', '.join(diverged)} have the same writes and different cells:"
-            " 'tallyring audit' names them"
+            f"data has diverged between this agent and {', '.join(diverged)} despite identical"
+            " writes; run 'tallyring audit' to list the differences"
         )
     sentences |= _of_clock(services) | _of_ring(services)
     redis_off_ms = services.projector.server_clock.off_ms
     if redis_off_ms:
         sentences["redis_clock"] = (
-            f"the clock of Redis is {_apart(redis_off_ms)} this agent's: set the wrong one"
+            f"the Redis clock is {_apart(redis_off_ms)} this agent's; correct the inaccurate clock"
         )
     aside = services.queue.state.aside.values()
     if aside:
         senders = ", ".join(sorted({each.peer or "an agent" for each in aside}))
         sentences["impossible"] = (
-            f"{senders} sent {len(aside)} values that no correct agent writes; they count nowhere."
-            " Upgrade, mend or remove it, then 'tallyring ring dismiss'"
+            f"{senders} sent {len(aside)} invalid values, which were quarantined. Upgrade, repair"
+            " or remove the sender, then run 'tallyring ring dismiss'"
         )
     config = services.config
     files = exposed((config.ring.secret_file, config.auth.tokens_file))
     if files:
         sentences["exposed"] = (
-            f"every user of this machine can read {' and '.join(map(str, files))}: chmod 600"
+            f"credentials in {' and '.join(map(str, files))} are world-readable; run chmod 600"
         )
     if problem := services.auth.file_problem():
         sentences["tokens_file"] = problem
     finals = services.certifier.status()
     if finals.disagreeing:
         sentences["finals_differ"] = (
-            f"agents have closed {finals.disagreeing} windows and hold different standings of them:"
-            " 'tallyring audit' names the cells"
+            f"agents disagree on the standings of {finals.disagreeing} closed windows; run"
+            " 'tallyring audit' to list the differences"
         )
     if finals.conflicts:
         sentences["final_conflict"] = (
-            f"{finals.conflicts} windows have two different finals under one version: operators"
-            " overrode at once; 'tallyring certify --revise' makes one of them"
+            f"{finals.conflicts} windows have conflicting certificates, or a certificate that"
+            " omits an agent with entries; run 'tallyring certify --revise' for each window named"
+            " in a finals_conflict log event"
         )
     return sentences
 
@@ -88,17 +89,19 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
     refusal = next(iter(services.queue.refusing.values()), None)
     if refusal is not None:
         refused = refusal()
-        sentences["writes"] = f"{who} refuses writes: {refused.detail}; {refused.hint}"
+        sentences["writes"] = f"{who} rejects writes: {refused.detail}; {refused.hint}"
     if services.projector.outage:
         status = services.projector.status()
         as_of_ms = status.as_of.get(services.config.agent.region)
         since = "" if as_of_ms is None else f", ranks are as of {rfc3339(as_of_ms)}"
-        sentences["ranks"] = f"{who} can't write its Redis{since}; it takes entries: {status.error}"
+        sentences["ranks"] = (
+            f"{who} cannot write to Redis{since}; entries are still accepted: {status.error}"
+        )
     overload = services.overload
     if overload.gives_way(Reads.FRIENDS):
         sentences["overload"] = (
-            f"{who} has too much to do: a request waits {overload.late_s * 1_000:.0f} ms. It takes"
-            " entries, and refuses reads of ranks: more shards or machines would help"
+            f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
+            " shedding rank reads; entries are still accepted. Add shards or machines"
         )
     return sentences | _of_memory(services.projector.memory, who)
 
@@ -142,14 +145,14 @@ def _of_clock(services: Services) -> dict[AlarmName, str]:
     off_ms = 0 if services.clock is not None else clock.off_ms
     if off_ms:
         sentences["clock_off"] = (
-            f"this machine's clock is {_apart(off_ms)} the other agents': set it. Until then this"
-            " agent goes by theirs, and closes no windows"
+            f"this machine's clock is {_apart(off_ms)} its peers' clocks. Until it is corrected,"
+            " this agent uses their time and closes no windows"
         )
     elif services.clock is None and clock.differs_ms(others):
         sentences["clock_off"] = (
             f"the clock of {others[0]} is {_apart(clock.differs_ms(others))} this machine's, and"
-            " no third clock decides which is right: set the wrong one. Until then no windows are"
-            " closed"
+            " there is no third agent to break the tie. No windows are closed until the"
+            " inaccurate clock is corrected"
         )
     state = services.queue.state
     now_ms = services.board_now_ms()
@@ -158,9 +161,9 @@ def _of_clock(services: Services) -> dict[AlarmName, str]:
         shown = [f"{name!r} until {rfc3339(ms)}" for name, ms in islice(early.items(), EARLY_SHOWN)]
         more = f" and {len(early) - len(shown)} more boards" if len(early) > len(shown) else ""
         sentences["closed_early"] = (
-            f"a clock that was ahead has closed windows or keys of board {', '.join(shown)}{more}:"
-            " entries are refused until then. 'tallyring board reset BOARD' opens them, and begins"
-            " the board anew"
+            "a fast clock prematurely closed windows or idempotency keys of board"
+            f" {', '.join(shown)}{more}; entries are rejected until then. 'tallyring board reset"
+            " BOARD' reopens the board but clears its scores"
         )
     return sentences
 
@@ -169,14 +172,14 @@ def _of_memory(memory: Memory, who: str) -> dict[AlarmName, str]:
     sentences: dict[AlarmName, str] = {}
     if memory.evicts:
         sentences["redis_evicts"] = (
-            f"the Redis of {who} removes ranks by itself when it is full: its maxmemory-policy is"
+            f"the Redis of {who} can evict ranks because its maxmemory-policy is"
             f" {memory.policy!r}; set it to 'noeviction'"
         )
     if waiting := memory.waiting():
         sentences["redis_full"] = (
-            f"the Redis of {who} has no memory for some windows, which are not served,"
-            f" {waiting[0][0]!r} among {len(waiting)}: raise its maxmemory, now"
-            f" {memory.limit_bytes:,} bytes"
+            f"the Redis of {who} is out of memory: {len(waiting)} windows are unavailable,"
+            f" including {waiting[0][0]!r}; increase maxmemory (currently {memory.limit_bytes:,}"
+            " bytes)"
         )
     return sentences
 

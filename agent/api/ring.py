@@ -38,24 +38,23 @@ Known = tuple[int | None, int | None, int | None]  # lag_ms, rows, age_ms
 
 
 class CursorAnswer(msgspec.Struct):
-    """Up to where this agent has read a peer's log: (log id in hexadecimal, lsn)."""
+    """This agent's read position in a peer's log: hexadecimal log ID and sequence number."""
 
     log: str
     lsn: int
 
 
 class ContactAnswer(msgspec.Struct):
-    """This agent's own contact with a peer. Times are RFC 3339.
+    """This agent's connection to a peer. Times are RFC 3339.
 
-    state: ok, suspect (5 s of silence) or down (30 s).
-    last_error_code: as docs/errors.md lists them between agents; empty where it has none.
-    rows_behind: how many of this agent's changes the other has not confirmed.
-    rows_left, rows_per_s: how many of the other's changes this agent has still to read, and how
-        fast it does; null while it is not known.
-    clock_offset_ms: its clock minus this one's.
-    secret: the name of the ring's secret that both know; empty before it has answered.
-    diverged: how often in a row it claimed the same writes and had other cells; 0 is right.
-    alarms: what is wrong with the service of its region, as it last told.
+    state: ok, suspect (unreachable for 5 s) or down (30 s).
+    last_error_code: a peer error code from docs/reference/errors.md, or empty.
+    rows_behind: local changes that the peer has not acknowledged.
+    rows_left, rows_per_s: the peer's changes not yet read, and the read rate; null if unknown.
+    clock_offset_ms: the peer's clock minus this agent's.
+    secret: the identifier of the shared ring secret; empty before the first response.
+    diverged: consecutive exchanges with identical writes but different data; normally 0.
+    alarms: the service alarms that the peer last reported for its region.
     """
 
     state: str
@@ -78,15 +77,15 @@ class ContactAnswer(msgspec.Struct):
 
 
 class RingAgentAnswer(msgspec.Struct):
-    """One agent of the ring, as this agent sees it.
+    """One agent of the ring, as known to the responding agent.
 
-    version: of its program; empty if unknown.
-    incarnations: in hexadecimal, each a writer of slots.
-    boot: the number of its newest process that was heard of.
-    as_of, lag_ms: up to when this agent includes the other's writes.
-    unconfirmed: the active members that have not yet confirmed the newest news of this one (its
-        status, its URL).
-    cursor, contact: null for this agent itself, and before the first exchange.
+    version: its software version; empty if unknown.
+    features: the optional replicated features that it supports.
+    incarnations: its writer identities, in hexadecimal.
+    boot: its latest known process start number.
+    as_of, lag_ms: the time up to which its writes have been replicated here, and the lag.
+    unconfirmed: active agents that have not acknowledged its latest status or URL.
+    cursor, contact: null for the responding agent, and before the first exchange.
     """
 
     name: str
@@ -107,14 +106,13 @@ class RingAgentAnswer(msgspec.Struct):
 class IdentityAnswer(msgspec.Struct):
     """The identity under which this agent writes.
 
-    since: when its incarnation was minted.
-    minted: why, where this process has replaced another one within the last day; else null.
-    retired_because: `burnt` in JSON: why the incarnation writes no more (the next write begins
-        another); empty if it does.
-    complete: whether everything that this agent ever acknowledged is known to be here; until then
-        `unread` names the members whose logs must still be read, and its own `as_of` is null.
-        Where it knows no other member, `unread` has the seeds that have not answered.
-    secrets: the names of the ring's secrets that it knows; the first one signs.
+    since: when the incarnation was created.
+    minted: why this process replaced an incarnation in the last day, or null.
+    burnt: why the incarnation was retired, or empty. The next write creates a new one.
+    complete: whether this agent is known to have every write that it ever acknowledged. Until then,
+        its own `as_of` is null.
+    unread: peers whose logs must still be read, or otherwise seeds that have not responded.
+    secrets: the identifiers of its ring secrets, with the signing secret first.
     """
 
     incarnation: str
@@ -129,13 +127,12 @@ class IdentityAnswer(msgspec.Struct):
 
 
 class LagAnswer(msgspec.Struct):
-    """How far one region is behind another one's writes.
+    """Replication lag between two regions. A value is null if it is unknown for any agent.
 
-    region, of: `region` reads what `of` wrote.
-    lag_ms: the age of the newest write of `of` that `region` includes, when it last reported.
-    rows: how many changes of `of` it has not confirmed.
-    age_ms: how old this knowledge is; 0 for what the answering agent knows of itself.
-    Each is null while it is not known of one of the regions' agents.
+    region, of: the destination and source regions.
+    lag_ms: how far `region` was behind `of` when it last reported.
+    rows: changes from `of` that `region` has not acknowledged.
+    age_ms: the age of the report; 0 for the responding agent's own state.
     """
 
     region: str
@@ -146,21 +143,21 @@ class LagAnswer(msgspec.Struct):
 
 
 class WaitAnswer(msgspec.Struct):
-    """A peer that a leaving agent waits for; `rows` are still to go, null if unknown."""
+    """A peer that a leaving agent is waiting for. `rows` is its backlog, or null if unknown."""
 
     name: str
     rows: int | None
 
 
 class LeavingAnswer(msgspec.Struct):
-    """The progress of an agent that leaves: draining, removing or left."""
+    """The progress of a leaving agent: draining, removing or left."""
 
     phase: str
     waits_for: list[WaitAnswer]
 
 
 class JoinerAnswer(msgspec.Struct):
-    """A new agent that fetches a snapshot: cells still to go, and cells per second."""
+    """A new agent downloading a snapshot: cells remaining, and cells per second."""
 
     name: str
     rows_left: int
@@ -168,15 +165,16 @@ class JoinerAnswer(msgspec.Struct):
 
 
 class RanksAnswer(msgspec.Struct):
-    """The region's Redis, as this agent sees it.
+    """The state of the region's Redis.
 
-    state: `following` (it is kept up to date), `waiting` (another agent of the region does that),
-        `starting` or `rebuilding` (boards are being filled, and not served), `refused` (it is
-        another region's) or `down`.
-    detail: why, and what to do about it; empty where there is nothing to say.
-    as_of, lag_ms: up to when the ranks include this region's own writes; null while not known.
-    filled, to_fill: members of the windows that are being filled now; the latter null until it is
-        known.
+    state: `following` (this agent updates it), `waiting` (another agent does), `starting` or
+        `rebuilding` (boards are unavailable while they load), `refused` (it belongs to another
+        region or ring) or `down`.
+    detail: the cause of a problem and a suggested fix, or empty.
+    as_of, lag_ms: the time up to which ranks include this region's writes, and the lag; null if
+        unknown.
+    filled, to_fill: completed and total members of the windows being rebuilt; `to_fill` is null
+        until known.
     """
 
     state: str
@@ -188,15 +186,15 @@ class RanksAnswer(msgspec.Struct):
 
 
 class RingAnswer(msgspec.Struct):
-    """The ring as this agent sees it; `agent` is its own name.
+    """The ring as known to the responding agent, named in `agent`.
 
-    shard: the one that it serves, of those in `shards`: where each is in this region.
-    alarms: what must not be, as sentences; empty when all is well.
-    impossible: values that no correct agent writes, until an operator dismisses them.
-    ranks: the region's Redis.
-    refuses: why clients' writes are refused, by cause; empty when they are taken.
-    finals: how far it is with certified finals.
-    leaving: null while it does not leave.
+    shard, shards: the responding shard, and the URL of each shard in this region.
+    alarms: descriptions of the active alarms; empty when healthy.
+    impossible: quarantined invalid values that no operator has dismissed.
+    ranks: the state of the region's Redis.
+    refuses: why client writes are rejected, by cause; empty when they are accepted.
+    finals: certification progress.
+    leaving: null unless this agent is leaving.
     """
 
     ring: str
@@ -217,7 +215,7 @@ class RingAnswer(msgspec.Struct):
 
 @Route("POST", "/v1/peer", None, codes=("too_large",), media="application/octet-stream")
 async def peer(call: Call) -> web.Response:
-    """Answer one call of a peer, framed and proven as docs/protocol.md says."""
+    """Handle an authenticated peer message (see docs/internals/protocol.md)."""
     body = await call.receive(PEER_MESSAGE_BYTES_MAX, call.services.peer_bodies)
     status, media, answer = await call.services.answer(body)
     return web.Response(body=answer, status=status, content_type=media)
@@ -230,7 +228,7 @@ def _merged(call: Call, parts: Sequence[RingAnswer | None]) -> RingAnswer:
     sentences = [(part.shard, alarm) for part in known for alarm in part.alarms]
     count = Counter(alarm for _, alarm in sentences)
     alarms = [a if count[a] == len(known) else f"shard {at}: {a}" for at, a in sentences]
-    alarms += [f"shard {at} does not answer" for at, part in enumerate(parts) if part is None]
+    alarms += [f"shard {at} is unreachable" for at, part in enumerate(parts) if part is None]
     ranks = [part.ranks for part in known]
     worst = max(ranks, key=lambda each: (each.state not in WELL, each.lag_ms or 0))
     # An agent may be there for some shards alone.
@@ -315,7 +313,7 @@ def _worst_lag(region: str, of: str, parts: Sequence[RingAnswer]) -> LagAnswer:
 
 @Route("GET", "/v1/ring", "read", query=(SHARD,), merge=_merged, lacking=("busy",))
 async def show_ring(call: Call) -> RingAnswer:
-    """Show the ring as this agent sees it."""
+    """Get ring membership, replication lag and alarms."""
     services = call.services
     stamps = await services.readers.read(stamps_of_agents)
     state, now_ms, shards = services.queue.state, services.now_ms(), services.shards

@@ -37,7 +37,7 @@ URL_CHARACTERS_MAX = 500
 
 
 class HoldingAnswer(msgspec.Struct):
-    """How many commits of an incarnation an agent has for sure; null if unknown."""
+    """The number of an incarnation's commits that an agent has confirmed; null if unknown."""
 
     incarnation: str
     member: str
@@ -45,12 +45,12 @@ class HoldingAnswer(msgspec.Struct):
 
 
 class AgentChangeAnswer(msgspec.Struct):
-    """A change of the ring, or with `dry_run` what it would be.
+    """The result of a membership change, or a preview with `dry_run`.
 
-    changed: whether anything changes.
-    says: what happens, as sentences.
-    waits_for: the active agents that have not confirmed it.
-    holdings: of a removal: what each agent has of the removed agent's commits.
+    changed: whether the request has any effect.
+    says: a human-readable description of the effects.
+    waits_for: the active agents that have not acknowledged the change.
+    holdings: for a removal, how many of the removed agent's commits each agent has.
     """
 
     name: str
@@ -64,7 +64,7 @@ class AgentChangeAnswer(msgspec.Struct):
 
 
 class LeaveRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Make this agent leave the ring; `force`: also where it leaves a region without a shard."""
+    """Leave the ring. Set `force` to leave even if the region would lose a shard."""
 
     dry_run: bool = False
     force: bool = False
@@ -78,7 +78,7 @@ class RemoveRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class UrlChange(msgspec.Struct, forbid_unknown_fields=True):
-    """Change the URL under which an agent is reached."""
+    """The new URL at which peers reach an agent."""
 
     url: str
     dry_run: bool = False
@@ -105,17 +105,17 @@ def _merged(_: Call, parts: Sequence[AgentChangeAnswer | None]) -> AgentChangeAn
     lacking=("unknown_agent",),
 )
 async def leave(call: Call) -> AgentChangeAnswer:
-    """Make this agent leave the ring, once every peer has all its data.
+    """Leave the ring after replicating all data to every peer.
 
-    This only begins it; GET /v1/ring shows the progress.
+    The request returns immediately; GET /v1/ring reports progress.
     """
     services = call.services
     request = await call.decode(LeaveRequest, optional=True)
     if call.query["shard"] is not None and CALLER in call.request.headers:
         # Another agent of the region may serve that shard as well, and would leave instead.
         raise Malformed(
-            f"shard: {services.shards.own} is not that of the process that was asked",
-            hint="ask its own: its port is that of shard 0 plus its number",
+            f"shard: {services.shards.own} is not served by the process that received the request",
+            hint="send the request directly to that shard, at the base port plus the shard number",
         )
     me = services.queue.state.ring.agent(services.queue.state.agent)
     asked = call.request.headers.get(ASKED_AGENT, me.name)
@@ -123,10 +123,11 @@ async def leave(call: Call) -> AgentChangeAnswer:
         if asked in services.queue.state.ring.names():
             raise Unavailable(
                 "busy",
-                f"{asked} can't be reached in shard {services.shards.own}, and would stay there",
-                hint="try again when that process is back; or name each `shard` that is to leave",
+                f"shard {services.shards.own} of {asked} is unreachable and cannot leave",
+                hint="retry when that process is running, or specify each `shard` that should"
+                " leave",
             )
-        raise NotFound("unknown_agent", f"{me.name} was not asked to leave")
+        raise NotFound("unknown_agent", f"the leave request is not addressed to {me.name}")
     services.leaving.check()
     if not request.force:
         _check_shard_stays(services, me)
@@ -137,16 +138,13 @@ async def leave(call: Call) -> AgentChangeAnswer:
         me = services.queue.state.ring.agent(me.name)
     waits = services.leaving.lacking()
     says = [
-        "clients' writes are refused here with 409 'leaving', for good",
+        "this agent permanently rejects client writes with 409 'leaving'",
         *_down(services, waits),
         (
-            "once every other agent has everything, this agent is removed from the ring and ends;"
-            " what it counted stays in every region"
+            "once all peers have its data and final standings, this agent leaves the ring and"
+            " exits; its entries remain in every region"
         ),
-        (
-            "the region's Redis keeps the ranks as they were and is no longer kept up to date,"
-            " unless another agent of the region is there"
-        ),
+        ("the region's Redis keeps its ranks, but is only updated if the region has another agent"),
     ]
     return _answer(me, request.dry_run, True, says, list(waits))
 
@@ -162,9 +160,9 @@ def _check_shard_stays(services: Services, me: RingAgent) -> None:
     if services.config.ring.machines and not ring.stays_without(me.name, region):
         raise Conflict(
             "ring_conflict",
-            f"no other agent of {region} has shard {shard}: entries of its members would be"
-            " refused there, and tops with them",
-            hint="start another agent with that shard first; or use `force` to end the region",
+            f"no other agent in {region} serves shard {shard}; writes for its members and top-N"
+            " reads would fail in that region",
+            hint="start another agent for that shard first, or use `force` to shut down the region",
         )
 
 
@@ -179,29 +177,28 @@ def _check_shard_stays(services: Services, me: RingAgent) -> None:
     lacking=("unknown_agent",),
 )
 async def remove(call: Call) -> AgentChangeAnswer:
-    """Remove a dead agent from the ring for good."""
+    """Permanently remove a failed agent from the ring."""
     services, name = call.services, call.path("name")
     request = await call.decode(RemoveRequest, optional=True)
     agent = services.queue.state.ring.agent(name)
     if name == services.queue.state.agent:
         raise Conflict(
             "ring_conflict",
-            "an agent does not remove itself",
-            hint="'tallyring ring leave' hands over everything first; or ask another agent",
+            "an agent cannot remove itself",
+            hint="use 'tallyring ring leave', or send this request to another agent",
         )
     gone = agent.status == Status.REMOVED
     silent_s = _silent_s(services, name)
     if not gone and not request.force and silent_s is not None and silent_s < DOWN_S:
         raise Conflict(
             "ring_conflict",
-            f"agent {name!r} was heard from {silent_s:.0f} s ago: data that only this agent"
-            " holds would be lost",
-            hint="'tallyring ring leave' at that agent loses nothing; force removes it all the"
-            " same",
+            f"agent {name!r} was reachable {silent_s:.0f} s ago; its unreplicated data would be"
+            " lost",
+            hint="'tallyring ring leave' on that agent keeps its data; force removes it anyway",
         )
     holdings = _holdings(services, agent)
     says = (
-        [f"{name} was removed already"] if gone else _removing(services, name, silent_s, holdings)
+        [f"{name} was already removed"] if gone else _removing(services, name, silent_s, holdings)
     )
     change = ChangeAgent(name, Status.REMOVED)
     answer = await _change(services, change, request.dry_run, not gone, says)
@@ -212,17 +209,17 @@ async def remove(call: Call) -> AgentChangeAnswer:
 def _removing(
     services: Services, name: str, silent_s: float | None, holdings: list[HoldingAnswer]
 ) -> list[str]:
-    heard = "has not been heard from since this agent started"
+    heard = "has been unreachable since this agent started"
     if silent_s is not None:
-        heard = f"was last heard from {silent_s:.0f} s ago"
+        heard = f"was last reached {silent_s:.0f} s ago"
     return [
         f"{name} {heard}",
         *_missing(holdings),
         (
-            "what other agents have received of it still counts in every region; what only it had"
-            " is lost, unless 'tallyring import --quarantine' reads its file"
+            "its replicated writes still count in every region; unreplicated writes are lost"
+            " unless recovered with 'tallyring import --quarantine'"
         ),
-        "it is refused when it comes back, and its name is not used again",
+        "it cannot rejoin, and its name cannot be reused",
         *_down(services, _others(services, name)),
     ]
 
@@ -237,7 +234,7 @@ def _removing(
     lacking=("unknown_agent",),
 )
 async def readdress(call: Call) -> AgentChangeAnswer:
-    """Change the URL under which the ring reaches an agent."""
+    """Change the URL at which peers reach an agent."""
     services, name = call.services, call.path("name")
     request = await call.decode(UrlChange)
     url = request.url.rstrip("/")
@@ -253,17 +250,17 @@ async def readdress(call: Call) -> AgentChangeAnswer:
     try:
         answers = await _who_answers(services.peers, url)
     except ExchangeRefused as error:
-        says = [f"no agent of this ring answers at {url} now: {error}"]
+        says = [f"no agent of this ring responds at {url}: {error}"]
     else:
         if answers != name:
-            raise Conflict("ring_conflict", f"agent {answers!r} answers at {url}, not {name!r}")
-        says = [f"agent {name!r} answers at {url}"]
+            raise Conflict("ring_conflict", f"agent {answers!r} responds at {url}, not {name!r}")
+        says = [f"agent {name!r} responds at {url}"]
     if agent.url == url:
-        says.append("its peers call it there already: nothing changes")
+        says.append("peers already use this URL; nothing changes")
     else:
         says += [
-            f"its peers call it there instead of {agent.url}",
-            "set ring.advertise in its own configuration as well: it announces that at each start",
+            f"peers will use this URL instead of {agent.url}",
+            "also update ring.advertise on that agent, which announces it at every start",
         ]
     change = ChangeAgent(name, url=url)
     return await _change(services, change, request.dry_run, agent.url != url, says)
@@ -308,7 +305,7 @@ async def _change(
 
 def _check_url(url: str) -> None:
     if len(url) > URL_CHARACTERS_MAX:
-        raise Malformed(f"url: {len(url)} characters, at most {URL_CHARACTERS_MAX}")
+        raise Malformed(f"url: {len(url)} characters exceeds the limit of {URL_CHARACTERS_MAX}")
     try:
         check_url("url", url)
     except ConfigError as error:
@@ -333,8 +330,8 @@ def _down(services: Services, names: Iterable[str]) -> list[str]:
     """A sentence for each of these agents that can't be reached now."""
     awaited = set(names)
     return [
-        f"{peer.name} can't be reached ({peer.state}): it has to come back, or be removed,"
-        " before all agents have confirmed"
+        f"{peer.name} is unreachable ({peer.state}); the change is not fully confirmed until it"
+        " reconnects or is removed"
         for peer in services.peers.status()
         if peer.name in awaited and peer.state != "ok"
     ]
@@ -361,7 +358,7 @@ def _missing(holdings: list[HoldingAnswer]) -> list[str]:
         newest[held.incarnation] = max(newest.get(held.incarnation, 0), held.commits or 0)
     return [
         f"{held.member} has {held.commits} of the {newest[held.incarnation]} known commits of"
-        f" incarnation {held.incarnation}; it gets the others from agents that have them"
+        f" incarnation {held.incarnation}; it will receive the rest from its peers"
         for held in holdings
         if held.commits is not None and held.commits < newest[held.incarnation]
     ]

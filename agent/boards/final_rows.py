@@ -140,7 +140,7 @@ def unpack_chunk(data: bytes) -> list[FinalRow]:
         packed = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
         return _rows.decode(packed)
     except (zstandard.ZstdError, ValueError) as error:
-        raise ValueError(f"a chunk of a final can't be read: {error}") from error
+        raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
 
 
 def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:

@@ -197,7 +197,7 @@ class Final:
         """
         certified = {certificate[:2] for _, certificate in self.certificates.values()}
         newest = max((version for version, _ in certified), default=0)
-        incomplete = any(version == newest for version, _ in self.omissions)
+        incomplete = bool(certified) and any(version == newest for version, _ in self.omissions)
         return incomplete or sum(version == newest for version, _ in certified) > 1
 
     def omits(self, certificate: Certificate, agent: str) -> bool:

@@ -80,13 +80,15 @@ class CertifyingCounts:
 
 @dataclass(frozen=True, slots=True)
 class FinalsStatus:
-    """An agent's progress with certifying finals.
+    """An agent's progress in certifying final standings.
 
-    `pending`: closed windows that are not certified here; `waiting`: by agent, for how many of them
-    it is waited for. `fetching`: certificates whose rows are not here yet. `disagreeing`: windows
-    whose digests have differed for 5 minutes. `late`: windows of which something came after their
-    final. `conflicts`: windows with two different finals under one version. `trouble`: why
-    certifying could not go on; empty if it could.
+    pending: closed windows not yet certified on this agent.
+    waiting: the number of windows waiting for each agent.
+    fetching: certificates whose rows are still being fetched.
+    disagreeing: windows whose digests have differed for 5 minutes.
+    late: windows that changed after certification.
+    conflicts: windows with differing certificates, or one that omits an agent with entries.
+    trouble: the error that is blocking certification, or empty.
     """
 
     pending: int

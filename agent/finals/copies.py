@@ -280,7 +280,7 @@ class Fetched:
         members = None if number < self.last else certificate.members
         checked = self._checking.digest(), self._checking.members
         if members is not None and checked != (certificate.hash, members):
-            raise ValueError("the rows do not fit the certificate")
+            raise ValueError("the rows do not match the certificate")
         return StoreFinalChunks(
             self._space, certificate.hash, ((number, kept),), self._erased, members, late=True
         )

@@ -132,7 +132,7 @@ def read_line(kind: type[Line], line: bytes) -> Line:
     """
     fields = msgspec.json.decode(line, type=kind)
     if line_of(fields) != line.rstrip(b"\n"):
-        raise ValueError("it is not written as an export writes it")
+        raise ValueError("the line is not in canonical export format")
     return fields
 
 
@@ -144,13 +144,13 @@ def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
     """
     fields = read_line(RowLine, line)
     if fields.row != number:
-        raise ValueError(f"it is row {fields.row} where row {number} is next")
+        raise ValueError(f"expected row {number}, found row {fields.row}")
     proof = fields.salt if fields.member is not None else fields.member_digest
     if proof is UNSET:
-        raise ValueError("it has neither a member with a salt nor a member_digest")
+        raise ValueError("the row needs either a member and salt, or a member_digest")
     name = None if fields.member is None else fields.member.encode()
     rank = fields.rank if fields.shard_rank is UNSET else fields.shard_rank
     row = FinalRow(rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof))
     if row.digest.hex() != fields.digest:
-        raise ValueError("its digest is not that of what it says")
+        raise ValueError("the digest does not match the row")
     return fields, row

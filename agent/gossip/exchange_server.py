@@ -99,7 +99,7 @@ class ExchangeServer:
             "code": code,
             "detail": detail,
             "definite": True,
-            "hint": "this path is for the agents of a ring; GET /openapi.json lists the others",
+            "hint": "this endpoint is for peers only; GET /openapi.json lists the public API",
         }
         if status == HTTPStatus.UNAUTHORIZED:
             problem["challenge"] = f"{self._peers.state.boot.nonce:x}"
@@ -111,7 +111,8 @@ class ExchangeServer:
         if call.ring != config.ring.name:
             raise ExchangeRefused(
                 "other_ring",
-                f"this agent is of ring {config.ring.name!r}, the caller of {call.ring!r}",
+                f"this agent belongs to ring {config.ring.name!r}, but the caller belongs to"
+                f" {call.ring!r}",
             )
         # One that only asks whether it may start has not begun, and will be refused.
         if call.kind == Kind.EXCHANGE and is_copy(state, sender):
@@ -121,7 +122,7 @@ class ExchangeServer:
         if self._callers.alternates(sender):
             self._peers.incidents.note(
                 "twin",
-                f"two processes are called {sender.agent!r} and call in turn: stop one of them",
+                f"two running processes use the agent name {sender.agent!r}; stop one of them",
                 subject=sender.agent,
             )
 

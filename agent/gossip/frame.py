@@ -90,15 +90,18 @@ def unframe(message: bytes) -> Frame:
         ExchangeRefused: truncated, too_large, malformed, or of an unknown wire version.
     """
     if len(message) > PEER_MESSAGE_BYTES_MAX:
-        refuse("too_large", f"{len(message)} bytes, at most {PEER_MESSAGE_BYTES_MAX}")
+        refuse(
+            "too_large", f"message is {len(message)} bytes; the limit is {PEER_MESSAGE_BYTES_MAX}"
+        )
     if len(message) < HEADER_BYTES:
-        refuse("truncated", f"{len(message)} bytes, a message has at least {HEADER_BYTES}")
+        refuse("truncated", f"message is {len(message)} bytes; the minimum is {HEADER_BYTES}")
     if message[:2] != MAGIC:
-        refuse("malformed", "is no message between agents")
+        refuse("malformed", "not a Tallyring peer message")
     if message[2] != VERSION:
         refuse(
             "wire_version",
-            f"version {message[2]} of the wire, this agent speaks {VERSION}; upgrade the older one",
+            f"unsupported wire version {message[2]} (this agent uses {VERSION}); upgrade the older"
+            " agent",
         )
     if message[3] & ~(FLAG_ZSTD | FLAG_REFUSED):
         refuse("malformed", f"unknown flags {message[3]:#x}")
@@ -116,16 +119,19 @@ def unpack(parts: Frame) -> Any:
         try:
             size = zstandard.get_frame_parameters(payload).content_size
             if not 0 < size <= PEER_MESSAGE_BYTES_MAX:
-                refuse("too_large", f"{size} bytes unpacked, at most {PEER_MESSAGE_BYTES_MAX}")
+                refuse(
+                    "too_large",
+                    f"decompressed message is {size} bytes; the limit is {PEER_MESSAGE_BYTES_MAX}",
+                )
             payload = zstandard.ZstdDecompressor().decompress(payload, max_output_size=size)
         except zstandard.ZstdError as error:
-            raise ExchangeRefused("truncated", f"can't be decompressed: {error}") from error
+            raise ExchangeRefused("truncated", f"cannot decompress message: {error}") from error
     try:
         return msgpack.unpackb(
             payload, use_list=False, max_array_len=ARRAY_LENGTH_MAX, max_map_len=0, max_ext_len=0
         )
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        raise ExchangeRefused("malformed", f"is not msgpack: {error}") from error
+        raise ExchangeRefused("malformed", f"invalid msgpack: {error}") from error
 
 
 def pack_call(call: Call) -> bytes:
@@ -165,7 +171,7 @@ def unpack_refusal(parts: Frame) -> ExchangeRefused:
     reason, detail, agent, inc, url = array(unpack(parts), "refusal", 5)
     for part in (reason, detail, agent, url):
         if type(part) is not str or len(part) > DETAIL_BYTES_MAX:
-            refuse("malformed", "refusal: a part is not a short text")
+            refuse("malformed", "refusal: fields must be short strings")
     about = (agent, integer(inc, "refusal.inc", 0), url)
     return ExchangeRefused(reason, detail, about=about, proven=True)
 
@@ -200,28 +206,28 @@ def read_boot(value: Sequence[Any]) -> Boot:
 def array(value: Any, field: str, length: int | None = None) -> tuple[Any, ...]:
     """Check an array of at least `length` parts; parts of newer versions are cut off."""
     if type(value) is not tuple or (length is not None and len(value) < length):
-        refuse("malformed", f"{field}: is not an array" + (f" of {length}" if length else ""))
+        refuse("malformed", f"{field}: must be an array" + (f" of {length}" if length else ""))
     return value if length is None else value[:length]
 
 
 def integer(value: Any, field: str, least: int) -> int:
     """Check an integer from `least` to 2**63-1."""
     if type(value) is not int or not least <= value <= INT64_MAX:
-        refuse("malformed", f"{field}: is not an integer from {least} to 2**63-1")
+        refuse("malformed", f"{field}: must be an integer from {least} to 2**63-1")
     return value
 
 
 def boolean(value: Any, field: str) -> bool:
     """Check a boolean."""
     if type(value) is not bool:
-        refuse("malformed", f"{field}: is not a boolean")
+        refuse("malformed", f"{field}: must be a boolean")
     return value
 
 
 def octets(value: Any, field: str, length_max: int) -> bytes:
     """Check bytes of a bounded length."""
     if type(value) is not bytes or len(value) > length_max:
-        refuse("malformed", f"{field}: is not at most {length_max} bytes")
+        refuse("malformed", f"{field}: must be binary data of at most {length_max} bytes")
     return value
 
 
@@ -231,7 +237,7 @@ def text(value: Any, field: str) -> str:
         type(value) is not str
         or not 0 < len(value.encode(errors="replace")) <= AGENT_NAME_BYTES_MAX
     ):
-        refuse("malformed", f"{field}: is not text of 1 to {AGENT_NAME_BYTES_MAX} bytes")
+        refuse("malformed", f"{field}: must be a string of 1 to {AGENT_NAME_BYTES_MAX} bytes")
     return value
 
 

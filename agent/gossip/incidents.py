@@ -111,7 +111,7 @@ class Restarts:
         if len(starts_s) > RESTARTS_MAX and starts_s[-1] - starts_s[0] <= HOUR_S:
             self._incidents.note(
                 "restarts",
-                f"{agent} was started more than {RESTARTS_MAX} times within an hour: its log and"
-                " that of its service manager say why",
+                f"{agent} was started more than {RESTARTS_MAX} times within an hour; check the"
+                " agent and service manager logs",
                 subject=agent,
             )

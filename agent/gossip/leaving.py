@@ -97,8 +97,8 @@ class Leaving:
         if not self._peer_stays():
             raise Conflict(
                 "ring_conflict",
-                "this is the ring's only agent that stays: what it counted would be lost",
-                hint="add another agent first; or just stop this one",
+                "this is the only remaining agent; leaving would lose the ring's data",
+                hint="add another agent first, or stop this agent without leaving",
             )
 
     def _peer_stays(self) -> bool:
@@ -109,8 +109,8 @@ class Leaving:
             self._peers.alarms.pop("last_to_leave", None)
         elif self.phase == Phase.DRAINING and "last_to_leave" not in self._peers.alarms:
             self._peers.alarms["last_to_leave"] = detail = (
-                "every other agent leaves the ring as well: what they counted would be lost; this"
-                " one waits until another agent is added"
+                "all other agents are also leaving; to avoid data loss, this agent waits until"
+                " another agent is added"
             )
             logger.warning("leaving_waits", error=detail)
         return stays

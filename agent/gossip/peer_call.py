@@ -103,7 +103,7 @@ def check_size(status: int, size: int) -> None:
     """
     limit = PEER_MESSAGE_BYTES_MAX if status == HTTPStatus.OK else ERROR_BYTES_MAX
     if size > limit:
-        raise ExchangeRefused("too_large", f"a reply of more than {limit} bytes")
+        raise ExchangeRefused("too_large", f"response exceeds {limit} bytes")
 
 
 def _raise_refusal(peer: Endpoint, signed_for: int, answer: Answer) -> None:

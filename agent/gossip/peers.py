@@ -134,7 +134,7 @@ class Peers:
                 RetireIncarnation(
                     me.inc,
                     Cause.BEHIND,
-                    f"{name} has read its log further than it goes",
+                    f"{name} has read past the end of this agent's log",
                 )
             )
 
@@ -149,14 +149,15 @@ class Peers:
         """Report a running copy of this agent; the younger one takes no more writes."""
         state = self.queue.state
         where = f" at {url}" if url else ""
-        detail = f"another agent is called {state.agent!r}{where}: names are unique in a ring"
+        detail = (
+            f"another agent named {state.agent!r} is running{where}; agent names must be unique"
+        )
         self.incidents.note(
             "twin",
-            f"{detail}; it writes as incarnation {inc:x}, this one as {state.inc:x}: stop one of"
-            " them",
+            f"{detail}. Stop either that agent (incarnation {inc:x}) or this one ({state.inc:x})",
         )
         if gives_way(state, inc):
-            hint = "stop this agent; give it a name and a data_dir of its own"
+            hint = "stop this agent and give it a unique name and a separate data_dir"
             self.queue.refusing_clients["fork"] = partial(Conflict, "fork", detail, hint=hint)
 
     # --- what peers have -------------------------------------------------------------------

@@ -35,7 +35,8 @@ def check(secrets: tuple[bytes, ...], context: bytes, parts: Frame) -> bytes:
         if hmac.compare_digest(_proof(secret, context, parts.head, parts.payload), parts.proof):
             return secret
     raise ExchangeRefused(
-        "unauthorized", "the sender has not proven that it knows the ring's secret"
+        "unauthorized",
+        "message authentication failed; check that both agents use the same ring secret",
     )
 
 

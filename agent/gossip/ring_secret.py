@@ -50,8 +50,9 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     except OSError as error:
         raise ConfigError(
             "ring.secret_file",
-            f"{path} can't be read: {error.strerror}",
-            hint="umask 077; openssl rand -hex 32 > ring.secret, and the same file for every agent",
+            f"cannot read {path}: {error.strerror}",
+            hint="create it with 'umask 077; openssl rand -hex 32 > ring.secret' and copy it to"
+            " every agent",
         ) from error
     with suppress(TextFileError):  # a secret may be raw bytes
         content = decode_text(content, str(path)).encode()
@@ -73,13 +74,13 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     if not 0 < len(secrets) <= SECRETS_MAX:
         raise ConfigError(
             "ring.secret_file",
-            f"{path} holds {len(secrets)} secrets; one a line, 1 to {SECRETS_MAX} are needed",
+            f"{path} contains {len(secrets)} secrets; expected 1 to {SECRETS_MAX}, one per line",
         )
     shortest = min(len(secret) for secret in secrets)
     if shortest < SECRET_BYTES_MIN:
         raise ConfigError(
             "ring.secret_file",
-            f"{path} holds a secret of {shortest} bytes, {SECRET_BYTES_MIN} are needed",
+            f"{path} contains a secret of {shortest} bytes; the minimum is {SECRET_BYTES_MIN}",
         )
     return secrets
 

@@ -103,5 +103,5 @@ def _seat(value: object) -> Seat:
     if contact not in CONTACTS:
         refuse("malformed", f"contact: {contact!r} is unknown")
     if type(url) is not str or len(url) > URL_CHARACTERS_MAX:
-        refuse("malformed", "url: is not a short text")
+        refuse("malformed", "url: must be a short string")
     return Seat(text(name, "name"), text(region, "region"), url, Status(status), contact)

@@ -160,7 +160,7 @@ class SnapshotServer:
 
     def _want(self) -> None:
         if self._loop.error:
-            raise Unavailable("busy", f"no snapshot can be made: {self._loop.error}")
+            raise Unavailable("busy", f"cannot create a snapshot: {self._loop.error}")
         self._is_wanted = True
         self._loop.wake()
 
@@ -186,7 +186,7 @@ class SnapshotServer:
         path = self._folder / f"snapshot-{self._made}"
         needed = ROOM_FACTOR * self._database.stat().st_size + self._room
         if shutil.disk_usage(self._folder).free < needed:
-            raise StoreError(f"{needed} bytes free on the disk are needed")
+            raise StoreError(f"{needed} bytes of free disk space are required")
         write_backup(self._database, path, self._now_ms(), progress=self._check_stopping)
         _, id_ = verify(path, self._check_stopping)
         return path, id_, path.stat().st_size

@@ -186,7 +186,7 @@ def unpack_confirmation(parts: Frame) -> tuple[Sender, Confirmation]:
     if status not in (-1, *Status):
         refuse("malformed", f"status: {status!r} is unknown")
     if type(url) is not str or len(url) > URL_BYTES_MAX:
-        refuse("malformed", "other_url: is not a short text")
+        refuse("malformed", f"other_url: must be a string of at most {URL_BYTES_MAX} bytes")
     boot: Boot = read_boot((number, nonce))
     return read_sender(sender), Confirmation(
         seen=integer(seen, "seen", 0),
@@ -304,7 +304,7 @@ def check_tables(spaces: Any, incs: Any) -> None:
 def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
     """Check and build a row; its space and incarnation are indexes of these tables."""
     if type(value) is not tuple or len(value) < 8:
-        refuse("malformed", "row: is not an array of 8")
+        refuse("malformed", "row: must be an array of 8")
     space, member, slot, major, minor, body, inc, seq = value[:8]
     if not (
         type(space) is type(major) is type(minor) is type(inc) is type(seq) is int
@@ -316,7 +316,7 @@ def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
     if len(member) > MEMBER_BYTES_MAX or len(body) > BODY_BYTES_MAX:
         refuse("too_large", f"row: member of {len(member)} or body of {len(body)} bytes")
     if not 0 < len(slot) <= SLOT_BYTES_MAX:
-        refuse("malformed", f"row: slot of {len(slot)} bytes, 1 to {SLOT_BYTES_MAX} are needed")
+        refuse("malformed", f"row: slot is {len(slot)} bytes; expected 1 to {SLOT_BYTES_MAX}")
     if not (INT64_MIN <= major <= INT64_MAX and INT64_MIN <= minor <= INT64_MAX):
         refuse("malformed", "row: major or minor is outside 64 bits")
     if not 0 < seq <= INT64_MAX:
@@ -350,5 +350,5 @@ def _read_times(value: Any) -> Times:
 def _read_pairs(value: Any, field: str) -> Iterable[tuple[Any, Any]]:
     parts = array(value, field)
     if len(parts) % 2:
-        refuse("malformed", f"{field}: is not made of pairs")
+        refuse("malformed", f"{field}: must consist of pairs")
     return zip(parts[::2], parts[1::2], strict=True)

@@ -22,7 +22,7 @@ NUMBERS_BEHIND_MAX = 1024  # how far calls of one process may pass each other on
 COPY_RETURNS = 3  # one may be a late message of a process that was followed by another
 HEARD_LATELY_S = 5.0
 RESEED = (
-    "reseed it: an empty data_dir and a name of its own; data that only it has is taken over by"
+    "reseed the agent with an empty data_dir and a new name; recover its unreplicated data with"
     " 'tallyring import --quarantine'"
 )
 
@@ -81,8 +81,8 @@ class Callers:
         if is_copy(state, sender):
             raise ExchangeRefused(
                 "fork",
-                f"an agent is called {sender.agent!r} already, and names are unique in a ring: give"
-                " this one a name and a data_dir of its own",
+                f"agent name {sender.agent!r} is already in use; configure a unique name and a"
+                " separate data_dir",
                 about=(state.agent, state.inc, self._url),
             )
         if not confirms:
@@ -93,7 +93,7 @@ class Callers:
         key = (sender.agent, sender.boot.nonce)
         process = self._processes.setdefault(key, _Process(-1, now_s))
         if not process.take(number):
-            raise ExchangeRefused("replay", f"message {number} was here before")
+            raise ExchangeRefused("replay", f"message {number} was already received")
         process.heard_s = now_s
         if self._latest.get(sender.agent, sender.boot.nonce) != sender.boot.nonce:
             process.returns += 1
@@ -132,14 +132,14 @@ def check_process(state: State, sender: Sender) -> None:
     if sender.boot.number < fence.number:
         raise ExchangeRefused(
             "stale_boot",
-            f"boot {sender.boot.number} of agent {sender.agent!r} is over: boot {fence.number} of"
-            f" its incarnation {sender.inc:x} has been here",
+            f"boot {sender.boot.number} of agent {sender.agent!r} was superseded by boot"
+            f" {fence.number} of incarnation {sender.inc:x}",
             about=about,
         )
     raise ExchangeRefused(
         "fork",
-        f"two processes write as agent {sender.agent!r}, incarnation {sender.inc:x}: stop one and"
-        " give it a name and a data_dir of its own",
+        f"two processes write as agent {sender.agent!r}, incarnation {sender.inc:x}; stop one and"
+        " give it a unique name and a separate data_dir",
         about=about,
     )
 

@@ -103,14 +103,14 @@ class OverrideFinal(Operation):
         """Write the override."""
         if not 0 < self.version <= VERSIONS_MAX:
             raise Conflict(
-                "final_conflict", f"version: a final has at most {VERSIONS_MAX} versions"
+                "final_conflict", f"version: final standings are limited to {VERSIONS_MAX} versions"
             )
         key = versioned_key(Kind.OVERRIDE, self.space, self.version, batch.state.agent)
         if batch.value(key) is not None:
             raise Conflict(
                 "final_conflict",
-                f"version: {self.version} of this final was begun here already",
-                hint="read the window's final again",
+                f"version: {self.version} was already started on this agent",
+                hint="reload the window's final standings",
             )
         batch.write(key, (1, batch.now_ms, override_body(self.without, self.reason, self.by)))
         return True

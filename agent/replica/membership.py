@@ -173,7 +173,7 @@ class Ring:
         agent = self.agents.get(name)
         if agent is None:
             detail = f"the ring has no agent {name[:80]!r}"
-            raise NotFound("unknown_agent", detail, hint="GET /v1/ring lists them")
+            raise NotFound("unknown_agent", detail, hint="GET /v1/ring lists the agents")
         return agent
 
     def was_removed(self, name: str) -> bool:

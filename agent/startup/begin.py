@@ -98,16 +98,16 @@ async def begin(
     try:
         store.begin(boot.nonce, *start)
     except sqlite3.Error as error:
-        raise StoreError(f"{store.path}: can't be written: {damage(error)}") from error
+        raise StoreError(f"cannot write {store.path}: {damage(error)}") from error
     except OSError as error:
-        raise StoreError(f"{store.path}: can't be written: {error.strerror}") from error
+        raise StoreError(f"cannot write {store.path}: {error.strerror}") from error
     life = store.life
     try:
         before = () if evidence.token is None else evidence.token.starts
         starts = (*before, time.time_ns() // 1_000_000)[-STARTS_KEPT:]
         write_token(folder, Token(life.log, life.boot, evidence.file, evidence.system, starts))
     except OSError as error:
-        raise StoreError(f"{folder}: the identity token can't be written: {error}") from error
+        raise StoreError(f"cannot write the identity token in {folder}: {error}") from error
     try:
         async with asyncio.timeout(REDIS_S):
             await write_identity_marker(client, config.name, life.log, life.boot)
@@ -148,10 +148,10 @@ async def confirmations(
                 break
             if copy.answers or loop.time() > deadline_s:
                 raise NotAdmitted(
-                    f"another agent called {me.agent!r} is running at {copy.url}: names are unique"
-                    " in a ring",
-                    "stop it first if this is to take its place; else give this one a name and a"
-                    " data_dir of its own",
+                    f"another agent named {me.agent!r} is running at {copy.url}; agent names must"
+                    " be unique",
+                    "to replace that agent, stop it first; otherwise configure a unique name and"
+                    " a separate data_dir",
                 )
             await asyncio.sleep(ASK_AGAIN_S)
     finally:
@@ -160,7 +160,8 @@ async def confirmations(
     peer = removed_by(answers)
     if peer:
         raise NotAdmitted(
-            f"agent {me.agent!r} was removed from ring {config.ring.name!r}, says {peer}", RESEED
+            f"agent {me.agent!r} was removed from ring {config.ring.name!r} (reported by {peer})",
+            RESEED,
         )
     return answers
 
@@ -175,9 +176,9 @@ async def _ask(
             reply = await client.call(link, secrets.current(), pack_call(call))
             sender, confirmation = unpack_confirmation(reply)
     except TimeoutError:
-        return ExchangeRefused("unreachable", f"no answer within {config.ring.confirm_s:g} s")
+        return ExchangeRefused("unreachable", f"no response within {config.ring.confirm_s:g} s")
     except ExchangeRefused as error:
         return error
     if name not in ("", url, sender.agent):
-        return ExchangeRefused("refused", f"{url} is agent {sender.agent!r} now")
+        return ExchangeRefused("refused", f"{url} now belongs to agent {sender.agent!r}")
     return confirmation

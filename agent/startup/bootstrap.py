@@ -59,7 +59,7 @@ class SnapshotClient:
             async with asyncio.timeout(self._look_s):
                 return unpack_offer(await self.send(link, Kind.SNAPSHOT, LOOK, b""))
         except TimeoutError:
-            raise ExchangeRefused("unreachable", f"no answer within {self._look_s:g} s") from None
+            raise ExchangeRefused("unreachable", f"no response within {self._look_s:g} s") from None
 
     async def send(self, link: PeerConnection, kind: Kind, *body: object) -> Frame:
         """Send one call; raises ExchangeRefused as `Client.call` does."""
@@ -162,7 +162,7 @@ async def _fetched(
     last_s = told_s = began_s
     largest = length = max(1, min(config.gossip.chunk_bytes_max, PART_BYTES_MAX))
     size = cells = 0
-    tell("waiting for the snapshot that a seed makes")
+    tell("waiting for a seed to create a snapshot")
     while True:
         try:
             if not size:
@@ -171,7 +171,7 @@ async def _fetched(
                 size, cells, began_at = offer.size, offer.cells, fetching.done
                 last_s = loop.time()
             left = cells * (size - fetching.done) // max(1, size)
-            tell(f"fetching a snapshot, {left:,} cells to go")
+            tell(f"fetching a snapshot, {left:,} cells remaining")
             if fetching.done >= size:
                 break
             frame = await calls.send(link, Kind.PART, fetching.id, fetching.done, length)
@@ -210,7 +210,9 @@ async def _made(calls: SnapshotClient, link: PeerConnection, has: bytes) -> Offe
     ends = asyncio.get_running_loop().time() + MAKING_S
     while not (offer := unpack_offer(await calls.send(link, Kind.SNAPSHOT, WANT, has))).id:
         if asyncio.get_running_loop().time() > ends:
-            raise ExchangeRefused("busy", f"no snapshot was made within {MAKING_S:.0f} s")
+            raise ExchangeRefused(
+                "busy", f"the seed did not create a snapshot within {MAKING_S:.0f} s"
+            )
         await asyncio.sleep(ASK_AGAIN_S)
     return offer
 

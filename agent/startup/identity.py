@@ -92,23 +92,25 @@ def why_retired(evidence: Evidence) -> Retirement | None:
     if life.retired_because is not None:
         return life.retired_because
     if not life.clean and not evidence.process_died:
-        return Retirement(Cause.UNCLEAN, "the last process did not end cleanly")
+        return Retirement(Cause.UNCLEAN, "the previous process did not shut down cleanly")
     if token is None:
-        return Retirement(Cause.FILE, "there is no identity token beside the database")
+        return Retirement(Cause.FILE, "the data directory has no identity token")
     if (token.log, token.boot) != (life.log, life.boot):
-        detail = "the identity token beside the database was written for another one"
+        detail = "the identity token belongs to a different database"
         return Retirement(Cause.FILE, detail)
     if token.file != evidence.file:
         return Retirement(Cause.FILE, "the database is a copy")
     if marker is None and not evidence.answers:
-        detail = "neither another agent nor an identity marker in Redis can confirm it"
+        detail = "no peer or Redis identity marker is available to confirm the incarnation"
         return Retirement(Cause.UNCONFIRMED, detail)
     if marker is not None and marker != (life.log, life.boot):
-        detail = "the region's Redis has seen another process of this agent last"
+        detail = "the region's Redis was last used by another process of this agent"
         return Retirement(Cause.REDIS, detail)
     for name, answer in sorted(evidence.answers.items()):
         if isinstance(answer, ExchangeRefused):
-            return Retirement(Cause.UNCONFIRMED, f"{name} did not confirm it: {answer.detail}")
+            return Retirement(
+                Cause.UNCONFIRMED, f"{name} did not confirm the incarnation: {answer.detail}"
+            )
         objection = _objection(answer, evidence)
         if objection is not None:
             return objection._replace(detail=f"{name} {objection.detail}")
@@ -118,13 +120,13 @@ def why_retired(evidence: Evidence) -> Retirement | None:
 def _objection(answer: Confirmation, evidence: Evidence) -> Retirement | None:
     life = evidence.life
     if answer.seen > life.seq:
-        detail = f"holds its commit {answer.seen}, this file ends with {life.seq}"
+        detail = f"has commit {answer.seen}, but this database ends at {life.seq}"
     elif answer.read_to > life.lsn:
-        detail = f"has read its log to {answer.read_to}, this file ends with {life.lsn}"
+        detail = f"has read the log up to {answer.read_to}, but this database ends at {life.lsn}"
     elif _knows_later_boot(answer, evidence):
-        detail = f"has heard of boot {answer.boot.number}, this file ends with {life.boot}"
+        detail = f"has seen boot {answer.boot.number}, but this database ends at {life.boot}"
     elif answer.boot.number == life.boot and answer.boot.nonce not in (0, life.nonce):
-        return Retirement(Cause.COPY, f"has heard of another process with boot {life.boot}")
+        return Retirement(Cause.COPY, f"has seen another process with boot {life.boot}")
     elif answer.newest_inc > life.inc:
         detail = "knows a newer incarnation of this agent"
     else:

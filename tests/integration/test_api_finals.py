@@ -49,7 +49,7 @@ async def test_one_agent_certifies_a_closed_window(api: Api) -> None:
     await add(api, ann=3, bob=9, cy=3)
     early = await api.get(FINAL)
     assert (early.status, early.code) == (404, "not_certified")
-    assert "is open, and takes entries until 2026-12-01T00:10:00.000Z" in early.body["detail"]
+    assert "2026-12-01T00:10:00.000Z" in early.body["detail"]
     await set_clock(api, CLOSED)
     shown = await final(api)
     assert rows_of(shown) == [(1, "bob", 9), (2, "cy", 3), (3, "ann", 3)]
@@ -113,14 +113,14 @@ async def test_an_etag_is_the_hash(api: Api) -> None:
     [
         ("/v1/boards/no/windows/all/final", 404, "unknown_board", "'no'"),
         ("/v1/boards/b/windows/week:2026-W49/final", 404, "unknown_window", "no window"),
-        ("/v1/boards/b/windows/all/final", 404, "not_certified", "gets no final"),
+        ("/v1/boards/b/windows/all/final", 404, "not_certified", "not eligible"),
         ("/v1/boards/b/windows/day/final", 404, "not_certified", "is open"),
-        ("/v1/boards/b/windows/day:2026-11-29/final", 404, "not_certified", "nothing was counted"),
+        ("/v1/boards/b/windows/day:2026-11-29/final", 404, "not_certified", "no entries"),
         (f"{FINAL}?generation=1", 404, "unknown_generation", "generation 0"),
         (f"{FINAL}?version=1", 404, "not_certified", "certified: 0"),
-        (f"{FINAL}?format=csv", 400, "malformed", "neither json nor jsonl"),
+        (f"{FINAL}?format=csv", 400, "malformed", "json or jsonl"),
         (f"{FINAL}?format=jsonl&limit=3", 400, "malformed", "limit"),
-        (f"{FINAL}?format=jsonl&offset=2", 400, "malformed", "beyond the 1 rows"),
+        (f"{FINAL}?format=jsonl&offset=2", 400, "malformed", "offset: 2"),
         (f"{LATE}?limit=0", 400, "malformed", "limit"),
     ],
 )
@@ -143,7 +143,7 @@ async def test_windows_without_certify_and_trends_get_no_final(api: Api) -> None
     for board in ("b", "t"):
         answer = await api.get(f"/v1/boards/{board}/windows/{DAY}/final")
         assert (answer.status, answer.code) == (404, "not_certified")
-        assert "gets no final" in answer.body["detail"]
+        assert "not eligible" in answer.body["detail"]
     shown = (await api.get("/v1/boards/b/windows")).body["windows"]
     assert [(its["state"], "waits_for" in its) for its in shown] == [
         ("open", False),
@@ -275,10 +275,10 @@ async def test_what_an_operator_may_not_do(api: Api) -> None:
         assert (answer.status, answer.code) == (status, code), answer
         assert says in answer.body["detail"]
 
-    await refused({"without": ["eu-1"]}, 409, "final_conflict", "is not closed here")
+    await refused({"without": ["eu-1"]}, 409, "final_conflict", "is not closed")
     dry = await api.post(f"{CERTIFY}?dry_run=true", {"without": ["eu-1"]})
     assert (dry.status, dry.body["agents"][0]["state"]) == (200, "open")
-    assert "is not closed here" in dry.body["refuses"]
+    assert "is not closed" in dry.body["refuses"]
     await set_clock(api, CLOSED)
     await final(api)
     await refused({"without": ["us"], "revise": True}, 404, "unknown_agent", "'us'")
@@ -319,7 +319,7 @@ async def test_two_finals_of_one_version_are_an_alarm(api: Api, greater: bool) -
         return bool(ring["finals"]["conflicts"] == 1 and ring["finals"]["fetching"] == greater)
 
     await eventually(noticed)
-    assert "two different finals" in (await api.get("/v1/ring")).body["alarms"][0]
+    assert "certify --revise" in (await api.get("/v1/ring")).body["alarms"][0]
     answer = await api.get(FINAL)
     if greater:
         assert (answer.status, answer.code) == (503, "busy")

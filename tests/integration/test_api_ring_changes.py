@@ -69,7 +69,7 @@ async def test_a_removal_is_final_and_its_rehearsal_changes_nothing(api: Api) ->
     before = api.queue.state
     dry = await api.post(path, {"dry_run": True})
     assert (dry.status, dry.body["changed"], dry.body["status"]) == (200, True, "active")
-    assert "not been heard from" in dry.body["says"][0]
+    assert "unreachable" in dry.body["says"][0]
     assert api.queue.state is before
     done = await api.call("POST", path)
     assert (done.body["status"], done.body["changed"]) == ("removed", True)

@@ -54,21 +54,21 @@ def test_an_identity_is_kept_where_everything_agrees() -> None:
 @pytest.mark.parametrize(
     ("evidence", "why"),
     [
-        (replace(GOOD, life=replace(LIFE, clean=False)), "did not end cleanly"),
+        (replace(GOOD, life=replace(LIFE, clean=False)), "shut down cleanly"),
         (replace(GOOD, life=replace(LIFE, retired_because=KNOWN)), KNOWN.detail),
         (replace(GOOD, token=None), "no identity token"),
-        (replace(GOOD, token=Token(7, 4, "inode")), "was written for another one"),
-        (replace(GOOD, token=Token(8, 3, "inode")), "was written for another one"),
+        (replace(GOOD, token=Token(7, 4, "inode")), "different database"),
+        (replace(GOOD, token=Token(8, 3, "inode")), "different database"),
         (replace(GOOD, token=Token(7, 3, "other")), "is a copy"),
-        (replace(GOOD, identity_marker=None, answers={}), "neither another agent nor"),
-        (replace(GOOD, identity_marker=(7, 4)), "Redis has seen another process"),
-        (replace(GOOD, identity_marker=(8, 3)), "Redis has seen another process"),
-        (replace(GOOD, answers={"us": SILENT}), "us did not confirm it: no answer"),
-        (with_answer(seen=61), "us holds its commit 61, this file ends with 60"),
-        (with_answer(read_to=91), "us has read its log to 91, this file ends with 90"),
-        (with_answer(boot=Boot(4, 99)), "us has heard of boot 4, this file ends with 3"),
-        (with_answer(boot=Boot(5, 1)), "us has heard of boot 5, this file ends with 3"),
-        (with_answer(boot=Boot(3, 34)), "us has heard of another process with boot 3"),
+        (replace(GOOD, identity_marker=None, answers={}), "no peer or Redis"),
+        (replace(GOOD, identity_marker=(7, 4)), "Redis was last used"),
+        (replace(GOOD, identity_marker=(8, 3)), "Redis was last used"),
+        (replace(GOOD, answers={"us": SILENT}), "us did not confirm the incarnation: no answer"),
+        (with_answer(seen=61), "us has commit 61, but this database ends at 60"),
+        (with_answer(read_to=91), "us has read the log up to 91, but this database ends at 90"),
+        (with_answer(boot=Boot(4, 99)), "us has seen boot 4, but this database ends at 3"),
+        (with_answer(boot=Boot(5, 1)), "us has seen boot 5, but this database ends at 3"),
+        (with_answer(boot=Boot(3, 34)), "us has seen another process with boot 3"),
         (with_answer(newest_inc=51), "us knows a newer incarnation"),
     ],
 )
@@ -83,13 +83,16 @@ def test_an_identity_is_kept_where_the_process_died_and_the_machine_did_not() ->
     killed = replace(GOOD, life=replace(LIFE, clean=False), token=token, system="system 1")
     assert why_retired(killed) is None
     for other, why in (
-        (replace(killed, system="system 2"), "did not end cleanly"),
-        (replace(killed, system="", token=replace(token, system="")), "did not end cleanly"),
-        (replace(killed, answers={}), "did not end cleanly"),
-        (replace(killed, answers={"us": SILENT}), "did not end cleanly"),
-        (replace(killed, answers={**GOOD.answers, "z": SILENT}), "z did not confirm it"),
+        (replace(killed, system="system 2"), "shut down cleanly"),
+        (replace(killed, system="", token=replace(token, system="")), "shut down cleanly"),
+        (replace(killed, answers={}), "shut down cleanly"),
+        (replace(killed, answers={"us": SILENT}), "shut down cleanly"),
+        (
+            replace(killed, answers={**GOOD.answers, "z": SILENT}),
+            "z did not confirm the incarnation",
+        ),
         (replace(killed, file="other"), "is a copy"),
-        (replace(killed, life=replace(killed.life, seq=59)), "holds its commit 60"),
+        (replace(killed, life=replace(killed.life, seq=59)), "has commit 60"),
     ):
         assert why in str(why_retired(other))
 

@@ -240,7 +240,7 @@ def test_bombs_are_refused_before_they_are_unpacked() -> None:
 
 def test_other_versions_and_flags_are_refused_by_name() -> None:
     message = proof.seal(SECRET, b"", PLAIN["need_vv"])
-    with pytest.raises(ExchangeRefused, match="version 1 of the wire, this agent speaks 2"):
+    with pytest.raises(ExchangeRefused, match=r"wire version 1 .* uses 2"):
         frame.unframe(message[:2] + b"\x01" + message[3:])
     with pytest.raises(ExchangeRefused, match="flags"):
         frame.unframe(message[:3] + b"\x80" + message[4:])
