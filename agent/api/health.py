@@ -103,6 +103,7 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
             " shedding rank reads; entries are still accepted. Add shards or machines"
         )
+    sentences.update(services.projector.alarms().items())
     return sentences | _of_memory(services.projector.memory, who)
 
 
