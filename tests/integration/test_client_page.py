@@ -6,7 +6,6 @@ import asyncio
 import os
 import sys
 import time
-from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -27,19 +26,16 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 async def test_the_examples_of_its_page_run(api: Api, tmp_path: Path) -> None:
     names: dict[str, Any] = {"print": lambda *_: None}
-    examples = "\n".join(fence.body for fence in fences(page("client/README.md")))
-    for url in ("http://eu:7401", "http://us:7401"):
+    blocks = fences(page("client/README.md"))
+    examples = "\n".join(block.body for block in blocks if block.info == "python")
+    for url in ("http://127.0.0.1:7401", "http://127.0.0.1:7402"):
         examples = examples.replace(url, api.url)
     examples = examples.replace("results.outbox", str(tmp_path / "outbox"))
-    code = compile(examples, "client/README.md", "exec", PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    try:
-        await eval(code, names)  # noqa: S307 -- the page's own text
-    finally:
-        await names["game"].close()
+    await asyncio.to_thread(exec, compile(examples, "client/README.md", "exec"), names)
     assert names["me"].score == 30
     missing = names["friends"].missing
     assert missing in (["zoe"], ["bob", "zoe"]), "bob's entry may not be in the ranks yet"
-    assert (names["visits"], names["fans"], names["is_fan"]) == (4, ["bob"], False)
+    assert (names["logins"], names["fans"], names["is_fan"]) == (4, ["bob"], False)
 
 
 async def test_the_example_service_counts_a_repeated_match_once(api: Api, tmp_path: Path) -> None:

@@ -148,7 +148,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
         if name in ("phase", "alarm", "outcome"):
             assert f"`{value}`" in metrics or f'alarm="{value}"' in metrics, value
 
-    operations = sections(page("docs/operations/runbook.md"), 2)["Inspect the file"]
+    operations = sections(page("docs/operations/runbook.md"), 2)["Inspect the database"]
     file = ring["eu"].data_dir / "tallyring.db"
     for command in fences(operations)[0].body.splitlines():
         program, *arguments = command.split()
@@ -158,7 +158,8 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
         assert done.returncode == 0, done.stderr
         if "tables" in arguments:
             tables = {row.split()[0] for row in done.stdout.splitlines()[2:]}
-            on_page = {ticked(row[0])[0] for row in rows(operations) if ticked(row[0])}
+            storage = sections(page("docs/internals/storage.md"), 2)["Tables"]
+            on_page = {ticked(row[0])[0] for row in rows(storage) if ticked(row[0])}
             assert tables - {"_sqlite_migrations"} == on_page
 
 
@@ -203,12 +204,13 @@ def _line(entry: dict[str, Any], tick_ms: int | None) -> str:
 
 @pytest.mark.timeout(300)  # a dozen of commands, each a process of its own
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the page's lines need curl")
-def test_two_regions_by_hand(tmp_path: Path) -> None:
+def test_the_quick_start_runs(tmp_path: Path) -> None:
     text = page("docs/quickstart.md")
-    for name in ("7401", "7402", "7411", "7412"):
+    for name in ("7401", "7402"):
         text = text.replace(name, str(free_port()))
     blocks = fences(_here(text, tmp_path))
     running: list[subprocess.Popen[bytes]] = []
+    exports = ""  # the reader stays in one shell
     try:
         for block, following in zip(blocks, [*blocks[1:], None], strict=True):
             if block.info != "sh":
@@ -219,21 +221,24 @@ def test_two_regions_by_hand(tmp_path: Path) -> None:
                 address = re.findall(r'listen = "(.*)"', config)[0]
                 _says(f"curl -s {address}/readyz || true", "text", '{"ready":true,"reasons":[]}')
             elif following is not None and following.info != "sh":
-                _says(block.body, following.info, following.body)
+                _says(exports + block.body, following.info, following.body)
             else:
-                assert '"status":4' not in _shell(block.body)
-        (query,) = fences(sections(page("CONTRIBUTING.md"), 2)["Open an agent's database"])
-        assert re.search(r"\bpoints +\S+ +ann +", _shell(_here(query.body, tmp_path)))
+                assert '"status":' not in _shell(exports + block.body)
+                exports += "".join(re.findall(r"^export .*\n", block.body, re.MULTILINE))
+        runbook = sections(page("docs/operations/runbook.md"), 2)
+        query = _here(fences(runbook["Inspect the database"])[1].body, tmp_path)
     finally:
         for process in running:
             process.terminate()
         codes = [process.wait(WAIT_S) for process in running]
     assert codes == [0, 0]
+    assert re.search(r"\bpoints +all +ann +\+ +3 ", _shell(query))
 
 
 def _here(text: str, folder: Path) -> str:
     """A page's commands, for this folder and the environment that the tests run in."""
     text = text.replace("/tmp/tallyring", shlex.quote(str(folder)))  # noqa: S108 -- the page's
+    text = text.replace("$PWD/.venv/bin", str(Path(sys.executable).parent))
     text = text.replace(".venv/bin/python", sys.executable)
     text = text.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
     return text.replace(".venv/bin/sqlite-utils", f"{sys.executable} -m sqlite_utils")

@@ -20,11 +20,11 @@ from tests.unit.documents import fences, page, sections
 
 SECTIONS = (
     "Add a region",
-    "Look at the ring",
-    "Re-address",
-    "A faulty agent",
+    "Check the ring",
+    "Change an address",
+    "Correct a faulty agent",
     "Rotate the secret",
-    "Leave",
+    "Decommission an agent",
     "Remove a dead agent",
 )
 PATIENCE_S = 60.0
@@ -77,7 +77,7 @@ class Machine:
         wrong = await self.try_to(line)
         if not wrong:
             return
-        assert "heard from" in wrong
+        assert "--force" in wrong
         async with asyncio.timeout(PATIENCE_S):
             while (await contacts(session, url))["us"] != "down":  # noqa: ASYNC110 -- another process's
                 await asyncio.sleep(AGAIN_S)
@@ -106,7 +106,7 @@ async def test_every_command_of_the_ring_does_what_the_runbook_says(tmp_path: Pa
                         await machine.run(line)
                 if section == "Add a region":
                     await until_there(session, ring)
-                if section == "Leave":
+                if section == "Decommission an agent":
                     assert machine.agent is not None
                     assert await asyncio.to_thread(machine.agent.wait, EXIT_S) == 0
                     ring.kill("us")

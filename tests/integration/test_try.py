@@ -104,11 +104,10 @@ def rows(table: str) -> str:
 
 def check_readme(eu: str, us: str, folder: Path) -> None:
     """The README's first write and read work in these regions, by curl and by the client."""
-    text = sections(page("README.md"), 2)["The first write and read"]
+    text = sections(page("README.md"), 2)["First write and read"]
     text = text.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
-    write, read, client, _ = (block.body for block in fences(text))
-    shell(write, '"score"')
-    shell(read, '"score":90,')
+    curl, client = (block.body for block in fences(text))
+    assert '"score":90,' in shell(curl, ""), "the first attempt must succeed"
     command = [sys.executable, "-c", client]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert done.stdout.endswith(" 120\n"), done.stderr

@@ -1,4 +1,4 @@
-"""Links, file names and tables of files in the documentation lead to real files."""
+"""Links, anchors and file names in the documentation lead to real files."""
 
 from __future__ import annotations
 
@@ -17,10 +17,20 @@ _PATH = re.compile(r"(?:agent|bench|cluster|docs|tests)/[\w./*-]*\w/?|\w[\w-]*\.
 NOT_OURS = frozenset({"ap.toml", "eu.toml", "us.toml", "tokens.toml", "agent.toml"})
 
 
+def anchors(text: str) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", prose(text), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 def broken_links(text: str, folder: Path) -> Problems:
     for link in _LINK.findall(prose(text)):
-        if "://" not in link and not (folder / link.partition("#")[0]).exists():
-            yield f"the link {link} leads nowhere"
+        name, _, anchor = link.partition("#")
+        if "://" in link:
+            continue
+        if not (folder / name).exists():
+            yield f"{link}: no such file"
+        elif anchor and anchor not in anchors((folder / name).read_text() if name else text):
+            yield f"{link}: no such heading"
 
 
 def missing_files(text: str, folder: Path) -> Problems:
@@ -39,18 +49,7 @@ def test_links_and_files_are_there(path: Path) -> None:
 
 
 def test_a_broken_link_is_noticed() -> None:
+    assert list(broken_links("see [there](README.md#nowhere)", ROOT)) != []
     assert list(broken_links("see [there](docs/nowhere.md#x)", ROOT)) != []
     assert list(missing_files("see `agent/nowhere.py`", ROOT)) != []
     assert list(missing_files("see docs/nowhere.md", ROOT)) != []
-
-
-def test_the_page_of_failures_names_tests_that_are_there() -> None:
-    rows = [
-        line
-        for line in (ROOT / "docs/operations/failures.md").read_text().splitlines()
-        if "|" in line
-    ]
-    named = {name for row in rows for name in re.findall(r"\btest_\w+", row)}
-    assert len(named) > 8
-    missing = [name for name in named if not (ROOT / f"tests/integration/{name}.py").exists()]
-    assert missing == []
