@@ -84,7 +84,7 @@ def _help_paragraphs(text: str | None) -> Iterator[str]:
         if "\b" in paragraph:
             yield "```text\n" + textwrap.dedent(re.sub(" *\b\n", "", paragraph)) + "\n```"
         else:
-            yield paragraph
+            yield re.sub(r"^Example: (.*)$", r"Example: `\1`", paragraph)
 
 
 def cli() -> Iterator[str]:
@@ -93,7 +93,8 @@ def cli() -> Iterator[str]:
         yield f"## {path}"
         yield f"`{' '.join([path, *command.collect_usage_pieces(context)])}`"
         yield from _help_paragraphs(command.help)
-        options = [row for each in command.params if (row := each.get_help_record(context))]
+        flags = (each for each in command.params if isinstance(each, click.Option))
+        options = [row for flag in flags if (row := flag.get_help_record(context))]
         if options:
             yield table(("Option", "Description"), ((f"`{name}`", text) for name, text in options))
         yield from _help_paragraphs(command.epilog)
