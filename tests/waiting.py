@@ -1,25 +1,54 @@
-"""Waits for what other tasks, threads and processes bring about."""
+"""Polls for a condition that another task, thread or process brings about."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 from collections.abc import Callable
+from types import FrameType
 
 POLL_S = 0.01
+REPR_CHARS_MAX = 2_000
+_TRUTHY = object()
 
 
-async def eventually(holds: Callable[[], object], within_s: float = 100.0) -> None:
-    """Wait until a condition holds, or what it awaits does.
+async def eventually(
+    read: Callable[[], object],
+    within_s: float = 100.0,
+    *,
+    equals: object = _TRUTHY,
+    poll_s: float = POLL_S,
+) -> None:
+    """Call `read`, sync or async, until its result is truthy, or matches `equals` if given.
+
+    `within_s` guards against hangs. Do not use it to assert speed.
 
     Raises:
-        TimeoutError: it did not. The suite's own limit may end a task instead of the test.
+        TimeoutError: with the last result and the variables that it was computed from.
     """
-    async with asyncio.timeout(within_s):
-        while True:
-            answer = holds()
-            if inspect.isawaitable(answer):
-                answer = await answer
-            if answer:
-                return
-            await asyncio.sleep(POLL_S)
+    last: object = "(the first call did not return)"
+    last_frame = None
+    try:
+        async with asyncio.timeout(within_s) as deadline:
+            while True:
+                result = read()
+                frame = getattr(result, "cr_frame", None)
+                last = await result if inspect.isawaitable(result) else result
+                last_frame = frame
+                if last if equals is _TRUTHY else last == equals:
+                    return
+                await asyncio.sleep(poll_s)
+    except TimeoutError as error:
+        if not deadline.expired():
+            raise
+        expected = {} if equals is _TRUTHY else {"expected": equals}
+        values = {"last value": last, **expected, **_variables(read, last_frame)}
+        lines = [f"  {name}: {repr(value)[:REPR_CHARS_MAX]}" for name, value in values.items()]
+        raise TimeoutError("\n".join([f"{read} timed out after {within_s:g} s", *lines])) from error
+
+
+def _variables(read: Callable[[], object], frame: FrameType | None) -> dict[str, object]:
+    """Most conditions return only False; their variables show why."""
+    if frame is not None:
+        return dict(frame.f_locals)
+    return dict(inspect.getclosurevars(read).nonlocals) if inspect.isfunction(read) else {}

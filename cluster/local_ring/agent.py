@@ -45,7 +45,8 @@ class AgentProcess:
 
     def __init__(self, config: Path, log: Path) -> None:
         # As a daemon it is not waited for when this process ends without stopping it.
-        self._process = _server.Process(target=_run, args=(config, log), daemon=True)
+        arguments = (config, log, dict(os.environ))
+        self._process = _server.Process(target=_run, args=arguments, daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -74,10 +75,12 @@ class AgentProcess:
         self.send_signal(signal.SIGKILL)
 
 
-def _run(config: Path, log: Path) -> None:
+def _run(config: Path, log: Path, environment: dict[str, str]) -> None:
     """Run `python -m agent --config CONFIG` in the forked process."""
     from agent.__main__ import main  # noqa: PLC0415 -- only the forked process uses it
 
+    os.environ.clear()  # the fork server has the environment from when it was started
+    os.environ.update(environment)
     os.setsid()  # Ctrl-C reaches the process that started it alone, which then stops them all
     end_with_parent()
     with log.open("ab") as output:

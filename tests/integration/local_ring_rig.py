@@ -9,13 +9,14 @@ import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
 
-from cluster.checker.scores import Verdict, check_everything
+from cluster.checker.scores import check_everything
 from cluster.expected import BoardSpec, Expectation
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
@@ -105,22 +106,20 @@ async def scores(
 async def show(session: aiohttp.ClientSession, ring: LocalRing, want: dict[str, int]) -> None:
     """Wait until every agent shows exactly this on board `b`."""
     for agent in ring.agents.values():
-
-        async def equal(agent: LocalAgent = agent) -> bool:
-            return await scores(session, agent) == want
-
-        await eventually(equal)
+        await eventually(partial(scores, session, agent), equals=want, poll_s=POLL_S)
 
 
 async def all_equal(ring: LocalRing, expectation: Expectation) -> None:
     """Wait until every region shows what is expected, over HTTP and in Redis."""
-    verdict = Verdict()
-    while not verdict.equal:
+
+    async def equal() -> bool:
         try:
             verdict = await check_everything(ring.agents.values(), expectation)
         except aiohttp.ClientError:
-            verdict = Verdict()
-        await asyncio.sleep(POLL_S)
+            return False
+        return verdict.equal
+
+    await eventually(equal, poll_s=POLL_S)
 
 
 async def refused_start(ring: LocalRing, name: str) -> str:

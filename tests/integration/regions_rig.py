@@ -28,6 +28,7 @@ from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.expected import BoardSpec, ranked
 from cluster.local_ring.ring import SHARDS, LocalRing
+from tests.integration.barrier import POLL_S, settled
 from tests.integration.local_ring_rig import all_met, answer, answered, metric, succeeding
 from tests.waiting import eventually
 
@@ -123,7 +124,7 @@ class Regions:
             status, _ = await self.ask(name, "GET", path("boards", board, "entries"))
             return status == 200
 
-        await eventually(served)
+        await eventually(served, poll_s=POLL_S)
 
     async def set_clock(self, now: str, *names: str) -> None:
         """Set the time of some regions, by default of all that run and of those to be started."""
@@ -159,7 +160,7 @@ class Regions:
     async def parted(self, *names: str) -> AsyncIterator[None]:
         """Cut these regions off, by default all from each other; healed at the end.
 
-        The end waits until the cut was met by somebody who tried.
+        On exit, waits until the partition has blocked a connection, and for the ring to settle.
         """
         before = self.ring.refused[0]
         for name in names or REGIONS:
@@ -173,6 +174,7 @@ class Regions:
             await eventually(was_met)
         finally:
             self.ring.heal()
+        await settled(self.ring)
 
     async def flush(self) -> None:
         """FLUSHALL in the Redis of every region that runs, and wait until all is filled anew."""
@@ -186,7 +188,7 @@ class Regions:
                 status, _ = await self.ask(name, "GET", "/readyz?for=ranks")
                 return status == 200 and await self._rebuilds(name) > before[name]
 
-            await eventually(filled)
+            await eventually(filled, poll_s=POLL_S)
 
     async def _rebuilds(self, name: str) -> float:
         return await self.metric(name, "tallyring_projection_rebuilds_total")
@@ -211,20 +213,12 @@ class Regions:
         spec = BoardSpec(board, "sum", order=self.orders.get(board, "high"), ties="member")
         places = ranked(spec, ((member, score, 0) for member, score in scores.items()))
         wanted: list[Any] = [(place.rank, place.member, place.score) for place in places]
-        seen: tuple[Any, Any] = (None, None)
 
-        async def equal() -> bool:
-            nonlocal seen
+        async def over_http_and_in_redis() -> tuple[Any, Any]:
             over_http = await self._page(name, board, window)
-            seen = (over_http, await self._in_redis(name, board, window, spec))
-            return seen == (wanted, wanted)
+            return over_http, await self._in_redis(name, board, window, spec)
 
-        try:
-            async with asyncio.timeout(HOLDS_S):
-                await eventually(equal)
-        except TimeoutError:
-            found = {"region": name, "board": board, "window": window}
-            raise AssertionError(f"{found}\nHTTP, Redis: {seen}\nwanted: {wanted}") from None
+        await eventually(over_http_and_in_redis, equals=(wanted, wanted), poll_s=POLL_S)
 
     async def _page(self, name: str, board: str, window: str) -> Any:
         where = f"{path('boards', board, 'entries')}?limit=1000&window={quote(window)}"
@@ -342,10 +336,11 @@ class Regions:
 async def three_regions() -> AsyncIterator[Regions]:
     """Three regions that have met, at NOON."""
     async with (
-        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=15)) as session,
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session,
         LocalRing(REGIONS, links=True, settings=SETTINGS) as ring,
     ):
         regions = Regions(ring, session)
         await regions.set_clock(regions.now)
         await all_met(session, ring)
+        await settled(ring)
         yield regions

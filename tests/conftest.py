@@ -1,0 +1,48 @@
+"""Suite-wide settings: reproducible Hypothesis runs and a socket leak check."""
+
+from __future__ import annotations
+
+import gc
+import socket
+
+import pytest
+from hypothesis import HealthCheck, settings
+
+settings.register_profile(
+    "seeded",
+    derandomize=True,
+    database=None,
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+# `make soak` selects this profile with --hypothesis-profile.
+settings.register_profile("random", settings.get_profile("seeded"), derandomize=False)
+settings.load_profile("seeded")
+
+
+def pytest_collection_finish():
+    """Exclude imported modules and collected tests from garbage collection and leak scans."""
+    gc.collect()
+    gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_leaked_sockets(request):
+    """Fail the module that leaves a TCP socket open, not the test that later collects it."""
+    before = _open_sockets()
+    yield
+    gc.collect()  # unreachable sockets and files emit ResourceWarning, which is an error
+    leaked = _open_sockets() - before
+    assert not leaked, f"{request.node.name} left sockets open: {leaked}"
+
+
+def _open_sockets():
+    return {
+        candidate
+        for candidate in gc.get_objects()
+        if issubclass(type(candidate), socket.socket)
+        and candidate.fileno() >= 0
+        and candidate.type == socket.SOCK_STREAM
+        and candidate.family != socket.AF_UNIX
+    }
