@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import os
 import re
 import time
 from collections.abc import AsyncIterator, Callable
@@ -160,21 +161,24 @@ def check_documented(method: str, path: str, answer: Answer) -> None:
 
 
 def config_of(
-    folder: Path, origins: tuple[str, ...] = (), late_ms_max: int = 400, **auth: str
+    folder: Path, origins: tuple[str, ...] = (), late_ms_max: int | None = None, **auth: str
 ) -> Config:
     """The configuration of a test's agent; `origins` are those of web pages that may call."""
     secret = folder / "ring.secret"
     secret.write_text("an integration test's secret")
+    environment = {k: v for k, v in os.environ.items() if k.startswith("TALLYRING_API_")}
+    if late_ms_max is not None:
+        environment["TALLYRING_API_LATE_MS_MAX"] = str(late_ms_max)
     return parse(
         {
             "agent": {"region": "eu", "name": "eu-1", "data_dir": str(folder)},
             "ring": {"name": "test", "secret_file": str(secret)},
             "auth": auth,
             "projection": {"sliding_s": 0.2, "trend_s": 0.2},
-            "api": {"origins": list(origins), "late_ms_max": late_ms_max},
+            "api": {"origins": list(origins)},
         },
         folder,
-        {},
+        environment,
     )
 
 
@@ -267,7 +271,7 @@ async def running_api(
     heard = Heard()
     boards_own = None if clock is None else clock.now_ms
     queue = CommitQueue(Committer(store, new_identity), boards_own or now_ms, heard)
-    ranks = RankStore(redis_url, 2.0, None)
+    ranks = RankStore(redis_url, 20.0, None)
     plain = Redis.from_url(plain_url or redis_url)
     projector = Projector(
         config, readers, lambda: queue.state, ranks.writes, now_ms, board_now_ms=boards_own

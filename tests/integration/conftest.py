@@ -10,7 +10,6 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from agent.api import ranks
 from agent.ranks import embedded
 from agent.ranks.embedded import (
     SERVERS,
@@ -26,12 +25,43 @@ from tests.integration.store_rig import SqliteBench
 from tests.waiting import eventually
 
 WHEEL = "valkey of the wheel"
-INSTALLED = [name for name in SERVERS if version_of(shutil.which(name) or "") >= VERSION_MIN]
+# Correctness must not depend on the machine's speed. Agents read these in any process.
+GENEROUS_DEADLINES = {
+    "TALLYRING_API_RANK_WAIT_S": "20",
+    "TALLYRING_API_AFTER_WAIT_S": "20",
+    "TALLYRING_API_SHARD_READ_S": "5",  # below merged_ranks.TOP_KEPT_S, or no fallback is left
+    "TALLYRING_API_LATE_MS_MAX": "600000",
+}
 
 
-@pytest.fixture(params=[WHEEL, *INSTALLED])
+@pytest.fixture(scope="module", autouse=True)
+def generous_deadlines() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in GENEROUS_DEADLINES.items():
+            patch.setenv(name, value)
+        yield
+
+
+@pytest.fixture
+def production_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests in which a deadline must expire. Affects only agents that the test starts."""
+    for name in GENEROUS_DEADLINES:
+        monkeypatch.delenv(name)
+
+
+def _rank_servers() -> list[str]:
+    """One server per minor version; `redis-server` is often a link to `valkey-server`."""
+    by_version = {version_of(wheel_binary() or ""): WHEEL}
+    for name in SERVERS:
+        version = version_of(shutil.which(name) or "")
+        if version >= VERSION_MIN:
+            by_version.setdefault(version, name)
+    return list(by_version.values())
+
+
+@pytest.fixture(params=_rank_servers())
 def rank_server(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Which program serves the region's ranks: the wheel's Valkey, and each server installed."""
+    """Which program serves the region's ranks: the wheel's Valkey, and other installed versions."""
     name = str(request.param)
     path = wheel_binary() if name == WHEEL else shutil.which(name)
     monkeypatch.setattr(embedded, "server_binary", lambda: path)
@@ -61,12 +91,6 @@ async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
         yield running
 
 
-@pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A write's answer waits for its rank, however slow the machine is."""
-    monkeypatch.setattr(ranks, "RANK_WAIT_S", 60.0)
-
-
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def regions() -> AsyncIterator[Regions]:
     """Three agents as processes, with manual clocks, for all tests of a module."""
@@ -77,7 +101,7 @@ async def regions() -> AsyncIterator[Regions]:
 @pytest.fixture
 async def session() -> AsyncIterator[aiohttp.ClientSession]:
     """An HTTP client for agents that are processes."""
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=30)) as opened:
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as opened:
         yield opened
 
 

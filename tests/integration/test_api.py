@@ -11,7 +11,7 @@ from agent.crdt.space import RING_SPACE
 from agent.entry import rfc3339
 from agent.gossip.peer_connection import PeerConnection
 from agent.replica.membership import pack_agent
-from tests.integration.api_rig import DOCUMENT, Api, merge, page, row_of
+from tests.integration.api_rig import DOCUMENT, Api, merge, page, row_of, running_api
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -53,7 +53,6 @@ async def test_names_survive_the_path(api: Api) -> None:
 # --- entries and ranks -------------------------------------------------------------------
 
 
-@pytest.mark.usefixtures("patient")
 async def test_a_single_entry_and_its_rank(api: Api) -> None:
     await api.define("laps", rule="best", order="low")
     answer = await api.post(
@@ -239,11 +238,13 @@ async def test_positions_and_staleness(api: Api) -> None:
     assert ranked.body["score"] == 42
 
 
-async def test_a_write_that_never_arrives_is_waited_for_two_seconds(api: Api) -> None:
-    for path in ("/v1/counters/fresh", "/v1/boards/counters/entries"):
-        answer = await api.get(f"{path}?after=63-ffff-1")
-        assert (answer.status, answer.code) == (503, "too_stale")
-        assert answer.headers["Retry-After"]
+async def test_a_write_that_never_arrives_is_too_stale(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("TALLYRING_API_AFTER_WAIT_S", "0.05")
+    async with running_api(tmp_path) as api:
+        for path in ("/v1/counters/fresh", "/v1/boards/counters/entries"):
+            answer = await api.get(f"{path}?after=63-ffff-1")
+            assert (answer.status, answer.code) == (503, "too_stale")
+            assert answer.headers["Retry-After"]
 
 
 # --- the agent itself --------------------------------------------------------------------

@@ -49,6 +49,7 @@ async def found(api: Api, path: str, status: int) -> bool:
     return (await api.get(path)).status == status
 
 
+@pytest.mark.usefixtures("production_deadlines")
 async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) -> None:
     unused = "redis://127.0.0.1:1/0"
     async with running_api(tmp_path, unused) as api:

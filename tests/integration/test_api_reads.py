@@ -50,10 +50,7 @@ async def write(api: Api, board: str, scores: dict[str, int], field: str = "scor
 
 
 async def read(api: Api, path: str) -> Any:
-    """What a read answers; it is sent again where it waited in vain for what it is to include."""
     answer = await api.get(path)
-    while answer.status == 503 and answer.body["code"] == "too_stale":
-        answer = await api.get(path)
     assert answer.status == 200, answer
     return answer.body
 
@@ -295,9 +292,7 @@ async def test_pages_have_tags_and_a_top_page_is_kept_for_a_second(api: Api) -> 
     assert again.status == 304
 
     await write(api, "cup", {"c": 9})
-    began = asyncio.get_running_loop().time()
     await eventually(lambda: shows(api, "cup", 3))
-    assert asyncio.get_running_loop().time() - began < 3.0
     changed = await api.call("GET", "/v1/boards/cup/entries", headers={"If-None-Match": tag})
     assert (changed.status, changed.body["entries"][0]["member"]) == (200, "c")
 
@@ -341,7 +336,6 @@ async def test_a_ban_or_a_definition_made_here_is_seen_at_once(api: Api) -> None
     assert [name for name, _ in rows] == [b"a"]
 
 
-@pytest.mark.usefixtures("patient")
 async def test_the_ranks_of_a_batch_are_those_of_the_page(api: Api) -> None:
     await api.define("cup", rule="best", ties="shared")
     entries = [{"member": f"m{number}", "score": number // 2} for number in range(100)]

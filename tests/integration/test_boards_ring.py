@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from agent.shards import shard_of
+from tests.integration.barrier import settled
 from tests.integration.regions_rig import REGIONS, Regions, path
 from tests.waiting import eventually
 
@@ -189,6 +190,7 @@ async def test_a_change_in_two_regions_at_once_resolves_alike_and_loses_nothing(
 async def test_a_preview_changes_nothing_and_says_what_would(regions: Regions) -> None:
     await with_ten(regions, "preview")
     await regions.holds({"preview": {"all": {"x": 10}}})
+    await settled(regions.ring)
     before = await regions.metric("a", "tallyring_lsn")
     wider = {"rule": "sum", "ties": "shared"}
     where = path("boards", "preview")

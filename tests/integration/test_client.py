@@ -351,10 +351,9 @@ async def test_the_blocking_client_does_the_same(api: Api) -> None:
 
 async def test_a_rate_is_waited_for(game: AsyncClient) -> None:
     await game.define("rated", rule="sum", rate={"per_member": 1, "per_s": 1})
-    began = time.monotonic()
-    for _ in range(2):
-        await game.add("rated", "ann")
-    assert time.monotonic() - began > 0.9
+    await game.add("rated", "ann")
+    second = await game.add("rated", "ann")
+    assert (await game.rank("rated", "ann", after=second)).score == 2
     await game.define("strict", rule="sum", rate={"per_member": 1, "per_s": 60})
     await game.add("strict", "ann")
     with pytest.raises(RateLimited):  # there is no time for the wait that it asks for

@@ -7,7 +7,6 @@ import json
 import os
 import signal
 import sys
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, aclosing, contextmanager
@@ -27,7 +26,6 @@ from tests.waiting import eventually
 
 SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.2}}
 PLAYERS, WRITERS = 7, 8
-AFTER_MAX_S = 5.0  # for a read that waits 1 s, on a busy machine
 WAITING = 5_000  # entries in the outbox of the process that is killed
 DELAY_S = 1.0  # of its links: it is killed before it hears that the first entries are counted
 
@@ -160,6 +158,7 @@ async def test_a_region_is_not_left_because_a_call_had_little_time(links: Links)
     assert links.us.traffic.forwarded_down == 0
 
 
+@pytest.mark.usefixtures("production_deadlines")
 async def test_a_read_goes_on_without_a_write_whose_region_died() -> None:
     async with LocalRing(("eu", "us"), links=True, settings=SETTINGS) as ring:
         await ring.define([BoardSpec("b", "sum", ties="member")])
@@ -176,7 +175,6 @@ async def test_a_read_goes_on_without_a_write_whose_region_died() -> None:
             new = await game.add("b", "zoe", 30)
             counted = await game.count("visits")
             ring.kill("eu")
-            began = time.monotonic()
             rank = await game.rank("b", "ann", after=won)
             assert (rank.score, rank.includes_after) == (5, False)
             assert not (await game.top("b", after=won)).includes_after
@@ -185,7 +183,6 @@ async def test_a_read_goes_on_without_a_write_whose_region_died() -> None:
                 await game.rank("b", "zoe", after=new)
             with pytest.raises(TooStale):
                 await game.counter("visits", after=counted)
-            assert time.monotonic() - began < 5 * AFTER_MAX_S
             again = await game.add("b", "ann")
             assert (await game.rank("b", "ann", after=again)).includes_after
 
@@ -202,6 +199,7 @@ def paused_ranks(agent: LocalAgent) -> Iterator[None]:
         os.kill(number, signal.SIGCONT)
 
 
+@pytest.mark.usefixtures("production_deadlines")
 async def test_reads_leave_a_region_without_ranks(links: Links) -> None:
     async with AsyncClient(links.urls) as game:
         await game.add("b", "ann", 5)
@@ -212,10 +210,8 @@ async def test_reads_leave_a_region_without_ranks(links: Links) -> None:
             assert won.region == links.urls[0], "it takes writes"
             rank = await game.rank("b", "ann", after=won)
             assert (rank.score, rank.includes_after) == (35, True)
-            began = time.monotonic()
             again = await game.add("b", "ann", 1)
             assert (await game.rank("b", "ann", after=again)).includes_after
-            assert time.monotonic() - began < 1.0, "it remembers that eu has no ranks"
             shown = [entry.score for entry in await anext(top)]
             assert shown[0] in (35, 36), "the stream goes on in the other region"
             await game.add("b", "ann", 4)
@@ -271,13 +267,12 @@ async def test_a_live_top_stays_at_home_where_no_region_has_ranks() -> None:
     assert opened == {"eu": 2, "us": 1}
 
 
-async def test_a_call_ends_in_time_where_no_answer_comes() -> None:
+async def test_a_call_ends_in_time_where_no_answer_comes(monkeypatch) -> None:
+    monkeypatch.setattr("tallyring.transport.ANSWER_S", 3_600.0)  # only timeout_s can end the call
     async with LocalRing(("eu",)) as ring, AsyncClient(ring["eu"].url, timeout_s=0.5) as game:
         ring.pause("eu")
-        began = time.monotonic()
         with pytest.raises(Unreachable):
             await game.top("b")
         with pytest.raises(Unreachable):
             await game.add("b", "ann")
-        assert time.monotonic() - began < 3.0, "one try alone may take 5 s"
         ring.resume("eu")

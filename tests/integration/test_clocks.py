@@ -14,6 +14,7 @@ import pytest_asyncio
 from agent.entry import time_ms
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
+from tests.integration.barrier import settled
 from tests.integration.local_ring_rig import answer, send, serves
 from tests.waiting import eventually
 
@@ -52,6 +53,7 @@ async def three() -> AsyncIterator[Three]:
             await serves(session, ring["c"], board)
         entry = {"member": "m", "add": 1, "key": "first", "at": now_ms()}
         assert (await found.write("c", "days", **entry))[0] == 200
+        await settled(ring)
         await ring.stop("c")
         ring.change("c", "agent", "clock_shift_ms", 30 * DAY_MS)
         await ring.start("c")

@@ -29,6 +29,7 @@ async def copy_of(ring: LocalRing, name: str) -> LocalAgent:
     copy = await ring.add("copy", start=False)
     ring.change("copy", "agent", "name", name)
     ring.change("copy", "agent", "region", name)
+    ring.change("copy", "ring", "confirm_s", 30.0)  # a slow peer must not look unreachable
     disks.copy_disk(ring[name], copy.data_dir)
     copy.log.touch()
     return copy

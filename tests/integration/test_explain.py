@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.regions_rig import REGIONS, Regions, at, path
 from tests.waiting import eventually
@@ -102,6 +103,7 @@ async def test_likes_results_and_uniques(regions: Regions) -> None:
     for key, add in (("r1", 4), ("r2", 6)):
         await regions.write("a", "kept", member="m", add=add, key=key, at=at())
     await regions.send("a", "DELETE", path("boards", "kept", "results", "m", "r2"))
+    await settled(regions.ring)
     await regions.holds({"likes": {"all": {"m": 2}}, "kept": {DAY: {"m": 4}}})
     for name in REGIONS:
         liked = await explained(regions, name, "likes", "m")

@@ -17,6 +17,7 @@ from cluster.chaos import disks
 from cluster.chaos.plan import DAY_MS
 from cluster.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing, RingError
+from tests.integration.barrier import settled
 from tests.integration.file_damage import edit
 from tests.integration.local_ring_rig import (
     SETTINGS,
@@ -48,6 +49,8 @@ async def test_kill_9_at_any_moment_loses_nothing_that_was_acknowledged(
     chance = Random(31)
     async with LocalRing(("a", "b"), settings=SETTINGS) as ring:
         await define(session, ring, SUM)
+        await settled(ring)
+        ring.change("a", "ring", "confirm_s", 30.0)  # b must confirm each restart
         sent, acknowledged = 0, 0
 
         async def write() -> None:
@@ -73,12 +76,9 @@ async def test_kill_9_at_any_moment_loses_nothing_that_was_acknowledged(
                 ring.kill("a")
             await ring.start("a")
 
-        async def same() -> bool:
-            one, two = await scores(session, ring["a"]), await scores(session, ring["b"])
-            return one == two and one is not None
-
-        await eventually(same)
-        total = (await scores(session, ring["b"]) or {})["m"]
+        await settled(ring)
+        total = (await scores(session, ring["b"]))["m"]
+        assert await scores(session, ring["a"]) == {"m": total}
         assert acknowledged <= total <= sent
         assert sent - acknowledged <= ROUNDS * WRITERS
         async with session.get(f"{ring['b'].url}/v1/ring") as response:
@@ -103,8 +103,7 @@ async def test_others_go_on_while_one_hangs_and_it_catches_up(
             shown = [await scores(session, ring[name]) for name in "ab"]
             return shown == [{"m": 100}] * 2
 
-        async with asyncio.timeout(10):
-            await eventually(exchanged)
+        await eventually(exchanged)
         ring.resume("c")
         await add(session, ring["c"], "m", 1_000)
         await show(session, ring, {"m": 1_100})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from click.testing import CliRunner
 
 from cluster.cli import main
 from cluster.commands.final_export import verify
+from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import all_met
 from tests.integration.regions_rig import Regions, at, path, three_regions
@@ -125,6 +127,7 @@ def _verifies(file: Path, key: str) -> None:
 
 async def _goes_down(regions: Regions) -> None:
     """Region c takes something that nobody else gets to know, and dies; then the day ends."""
+    await settled(regions.ring)
     regions.ring.cut_off("c")
     await regions.write("c", "b", member="cy", add=100)
     await regions.kill("c")
@@ -138,11 +141,12 @@ async def _goes_down(regions: Regions) -> None:
 
     await eventually(waits)
 
-    async def told() -> bool:
-        finals = (await regions.send("b", "GET", "/v1/ring"))["finals"]
-        return bool(finals["pending"] == 1 and finals["waiting"] == {"c": 1})
+    async def certifier_status(name: str) -> tuple[int, dict[str, int]]:
+        finals = (await regions.send(name, "GET", "/v1/ring"))["finals"]
+        return finals["pending"], finals["waiting"]
 
-    await eventually(told)
+    for name in regions.running:
+        await eventually(partial(certifier_status, name), equals=(1, {"c": 1}))
 
 
 async def _overrides(line: Cli) -> None:

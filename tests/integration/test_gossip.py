@@ -54,6 +54,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[list[Agent]]:
         ]
         found = [first, *others]
         await eventually(lambda: all(len(a.queue.state.ring.active()) == 3 for a in found))
+        await eventually(lambda: all(a.queue.state.caught_up for a in found))
         yield found
 
 

@@ -7,6 +7,7 @@ import asyncio
 import aiohttp
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import (
     SETTINGS,
@@ -33,9 +34,8 @@ async def test_of_agents_that_leave_together_the_last_ones_stay_until_another_is
         await show(session, ring, {"m": 5})
         await all_met(session, ring)
         ring.cut_off("a")  # neither hears of the other's leaving before its own has begun
-        await asyncio.gather(
-            *(Cli(ring[name]).call("ring", "leave", "--wait", "0") for name in "ab")
-        )
+        for name in "ab":
+            await Cli(ring[name]).call("ring", "leave", "--wait", "0")
         ring.heal()
 
         both = [process for name in "ab" if (process := ring[name].process) is not None]
@@ -70,6 +70,8 @@ async def test_an_agent_has_left_once_its_slowest_shard_has(
     shards = {**SETTINGS, "ring": {**SETTINGS["ring"], "shards": 2}}
     async with LocalRing(("a", "b"), links=True, settings=shards) as ring:
         await define(session, ring, SUM)
+        await all_met(session, ring)
+        await settled(ring)
         a, slow = ring["a"], [ring[name].proxies[1] for name in "ab"]
         for member in ("m0", "m1", "m2", "m3"):
             await add(session, a, member, 5)

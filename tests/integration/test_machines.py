@@ -113,7 +113,7 @@ async def test_a_region_on_two_machines(server: EmbeddedValkey) -> None:
     """Either can lose the other, or a link to one of its shards."""
     async with AsyncExitStack() as stack:
         ring = await stack.enter_async_context(LocalRing([], settings=settings(4)))
-        timeout = aiohttp.ClientTimeout(total=5)
+        timeout = aiohttp.ClientTimeout(total=60)
         session = await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout))
         machines = list[LocalAgent]()
         for name in ("eu-1", "eu-2"):
@@ -166,18 +166,21 @@ async def test_a_region_on_two_machines(server: EmbeddedValkey) -> None:
 
 async def all_reached(scores: Scores, url: str) -> None:
     """An agent counts all others as reached, also those of its region that serve other shards."""
-    _, said = await scores.ask(url, "/v1/ring")
-    contacts = {each["name"]: each["contact"] for each in said["members"]}
-    assert contacts.pop(said["agent"]) is None
-    assert {contact["state"] for contact in contacts.values()} == {"ok"}
-    (secret,) = said["identity"]["secrets"]
-    assert {contact["secret"] for contact in contacts.values()} == {secret}, "else none is dropped"
+
+    async def reached() -> bool:
+        _, said = await scores.ask(url, "/v1/ring")
+        contacts = {each["name"]: each["contact"] for each in said["members"]}
+        assert contacts.pop(said["agent"]) is None
+        (secret,) = said["identity"]["secrets"]
+        return {c and (c["state"], c["secret"]) for c in contacts.values()} == {("ok", secret)}
+
+    await eventually(reached)
 
 
 async def test_a_shard_moves_to_another_machine_under_writes(tmp_path: Path) -> None:
     async with (
         LocalRing(["eu", "us"], settings=settings(2)) as ring,
-        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session,
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session,
     ):
         old, scores, over = ring["eu"], Scores(session), asyncio.Event()
         assert await scores.define(old.url) == 200
@@ -240,7 +243,7 @@ async def test_an_agent_uses_its_own_shards_where_another_one_has_them_too() -> 
     """What is asked of it happens there: a board is known at once, and all its shards leave."""
     async with (
         LocalRing([], settings=settings(2)) as ring,
-        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session,
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session,
     ):
         first, second = [await ring.add(name, start=False) for name in ("eu", "eu-2")]
         for agent in (first, second):
@@ -276,7 +279,7 @@ async def test_commands_name_the_agent_that_serves_a_part_of_the_shards(
     of_ring = settings(4) | {"agent": {"clock": "manual"}, "keeping": {"interval_s": 0.2}}
     async with (
         LocalRing(["us"], settings=of_ring) as ring,
-        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session,
+        aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session,
     ):
         us, cli, scores = ring["us"], Cli(ring["us"]), Scores(session)
         for name in ("eu-1", "eu-2"):

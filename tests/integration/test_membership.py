@@ -156,7 +156,7 @@ async def test_leaving_waits_for_who_is_away_and_goes_on_after_a_restart(
         ring.resume("b")
         assert await asyncio.to_thread(process.wait, EXIT_S) == 0
         ring["a"].process = None
-        assert await scores(session, ring["b"]) == {"m": 5}
+        await eventually(partial(scores, session, ring["b"]), equals={"m": 5})
         assert "only agent" in await Cli(ring["b"]).fails("ring", "leave", "--dry-run")
 
 
@@ -188,8 +188,7 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
             assert "every active agent knows" in await Cli(ring["a"]).says(
                 "ring", "remove", "b", "--force"
             )
-            before = ring.refused[1]
-            assert before > 0
+            await eventually(lambda: ring.refused[1] > 0)
             ring.heal()
 
             async def knows() -> bool:

@@ -8,6 +8,7 @@ from datetime import datetime
 
 import pytest
 
+from tests.integration.barrier import settled
 from tests.integration.regions_rig import HOLDS_S, NOON, REGIONS, Regions, Shown, at, path
 from tests.waiting import eventually
 
@@ -165,6 +166,7 @@ async def until(
 async def test_what_died_while_a_region_was_away(regions: Regions, off: bool) -> None:
     life = Life(regions, "off" if off else "cut")
     await life.begin()
+    await settled(regions.ring)
     before = await regions.records("a", "b")
     async with regions.parted("c"):
         await life.go_on("c")

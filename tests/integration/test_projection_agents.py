@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -52,10 +51,8 @@ async def test_another_agent_waits_and_takes_over_when_the_first_one_dies(
                 assert second.projector.status().phase == Phase.WAITING
                 with dying():
                     await stack.aclose()
-                died_s = time.monotonic()
                 second.add("points", {"new": 4})
                 await second.in_phase(Phase.FOLLOWING)
-                assert time.monotonic() - died_s < lease_s + 2.0
                 await second.serving(scores | {"new": 4})
                 reading.cancel()
             assert reader.refused == []
@@ -64,8 +61,8 @@ async def test_another_agent_waits_and_takes_over_when_the_first_one_dies(
 
 async def test_a_clean_stop_hands_over_at_once(server: EmbeddedValkey, tmp_path: Path) -> None:
     async with (
-        rig(tmp_path / "a", server.url, lease_s=60.0) as first,
-        rig(tmp_path / "b", server.url, lease_s=60.0, agent="eu-2") as second,
+        rig(tmp_path / "a", server.url, lease_s=3_600.0) as first,
+        rig(tmp_path / "b", server.url, lease_s=3_600.0, agent="eu-2") as second,
     ):
         first.fill(200)
         second.pull(first)
@@ -74,17 +71,15 @@ async def test_a_clean_stop_hands_over_at_once(server: EmbeddedValkey, tmp_path:
             await first.projected("points")
             async with second.projecting():
                 await second.in_phase(Phase.WAITING)
-                stopped_s = time.monotonic()
                 await stack.aclose()
                 await second.in_phase(Phase.FOLLOWING)
-                assert time.monotonic() - stopped_s < 5.0
         assert second.projector.status().counts.rebuilds == 0
 
 
 async def test_a_waiting_agent_tells_when_its_write_is_ranked(
     server: EmbeddedValkey, tmp_path: Path
 ) -> None:
-    slow: dict[str, Any] = {"lease_s": 60.0, "check_s": 15.0}
+    slow: dict[str, Any] = {"lease_s": 3_600.0, "check_s": 900.0}
     async with (
         rig(tmp_path / "a", server.url, **slow) as first,
         rig(tmp_path / "b", server.url, agent="eu-2", **slow) as second,
@@ -105,7 +100,7 @@ async def test_a_waiting_agent_tells_when_its_write_is_ranked(
             )
             async with asyncio.TaskGroup() as group:
                 waiting = group.create_task(
-                    second.projector.wait_for("points", "all", 5, lsn=state.lsn, stamp=stamp)
+                    second.projector.wait_for("points", "all", 60, lsn=state.lsn, stamp=stamp)
                 )
                 await asyncio.sleep(0)
                 first.pull(second)
@@ -116,8 +111,8 @@ async def test_a_waiting_agent_tells_when_its_write_is_ranked(
 
 async def test_clocks_a_minute_apart_change_nothing(server: EmbeddedValkey, tmp_path: Path) -> None:
     async with (
-        rig(tmp_path / "a", server.url, skew_ms=-60_000, lease_s=0.6) as behind,
-        rig(tmp_path / "b", server.url, agent="eu-2", skew_ms=60_000, lease_s=0.6) as ahead,
+        rig(tmp_path / "a", server.url, skew_ms=-60_000, lease_s=2.0) as behind,
+        rig(tmp_path / "b", server.url, agent="eu-2", skew_ms=60_000, lease_s=2.0) as ahead,
     ):
         scores = behind.fill(50)
         ahead.pull(behind)
@@ -137,9 +132,7 @@ async def test_clocks_a_minute_apart_change_nothing(server: EmbeddedValkey, tmp_
                     assert goes_on.projector.status().phase == Phase.WAITING
                     with dying():
                         await stack.aclose()
-                    died_s = time.monotonic()
                     await goes_on.in_phase(Phase.FOLLOWING)
-                    assert time.monotonic() - died_s < 3
                     await goes_on.serving(scores)
         for one in (behind, ahead):
             counts = one.projector.status().counts

@@ -21,8 +21,6 @@ from tests.waiting import eventually
 
 KEYS = Keys()
 
-HEALED_S = 10.0
-
 
 @dataclass
 class Pair:
@@ -99,10 +97,10 @@ class Player:
         async def check() -> bool:
             return self.seen >= seen
 
-        await eventually(check, HEALED_S)
+        await eventually(check)
 
 
-async def test_a_planned_failover_is_followed_within_seconds(pair: Pair) -> None:
+async def test_a_planned_failover_is_followed(pair: Pair) -> None:
     """There with the address being late, and back with the address being early."""
     agent, to_old, to_new = pair.agent, pair.to_old, pair.to_new
     player = Player(agent)
@@ -143,4 +141,4 @@ async def test_an_old_server_that_still_answers_is_left(
             there = await pair.to_new.command("HGET", KEYS.watermark, "lsn")
             return int(there) >= pair.agent.committer.state.lsn - 1
 
-        await eventually(left, HEALED_S)
+        await eventually(left)

@@ -414,18 +414,14 @@ async def test_only_the_first_command_waits_long_for_a_silent_server(
     server: EmbeddedValkey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_module, "SILENT_S", 0.01)
-    client, loop = RankClient(server.url, 0.5, 2), asyncio.get_running_loop()
-    assert await client.command("PING")
+    client = RankClient(server.url, 0.5, 2)
     assert server.pid is not None
     os.kill(server.pid, signal.SIGSTOP)
-    took_s = []
     for _ in range(3):
-        began_s = loop.time()
         with pytest.raises(TimeoutError):
             await client.command("PING")
-        took_s.append(loop.time() - began_s)
+        monkeypatch.setattr(client, "_timeout_s", 3_600.0)  # only SILENT_S can end the next one
     os.kill(server.pid, signal.SIGCONT)
-    assert took_s[0] >= 0.5 > sum(took_s[1:])
 
     async def answers() -> bool:
         with suppress(RedisError, OSError):

@@ -83,16 +83,16 @@ async def test_what_was_projected_is_served_until_it_is_filled_anew(
             gate.open = True
             scores |= {"missed": 5, "later": 9, "player-000001": scores["player-000001"] + 2}
             await agent.serving(scores)
-            assert await agent.projector.wait_for("points", "all", 10, lsn=missed)
+            assert await agent.projector.wait_for("points", "all", 60, lsn=missed)
 
             async def claimed() -> bool:
                 return (await agent.watermark()).vv == agent.committer.state.vv
 
             await eventually(claimed)
+            await eventually(lambda: reader.served > 10)
             reading.cancel()
         counts = agent.projector.status().counts
         assert (counts.rebuilds, counts.take_overs) == (0, 1)
-        assert reader.served > 10
         assert reader.refused == []
         assert await agent.redis.keys("*new*") == []
 

@@ -36,10 +36,13 @@ class Counts:
         self.answered_ms: list[int] = []
         self.sent: Counter[str] = Counter()
         self.shown = self.refused = 0
+        self.stopping = False
 
     async def write(self) -> None:
-        """Add without an end; a region takes entries whatever happens to its ranks."""
+        """Add until stopped; a region takes entries whatever happens to its ranks."""
         for number in count():
+            if self.stopping:
+                return
             member = f"m{number % MEMBERS}"
             self.sent[member] += 1
             async with self._session.post(self._url, json={"member": member, "add": 1}) as answer:
@@ -86,8 +89,9 @@ async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
         await ring.define([BoardSpec("points", "sum", ties="member")])
         regions = [Counts(ring[name], session) for name in ("eu", "us")]
         async with asyncio.TaskGroup() as group:
-            clients = [group.create_task(region.write()) for region in regions]
-            clients += [group.create_task(region.read(regions)) for region in regions]
+            for region in regions:
+                group.create_task(region.write())
+            readers = [group.create_task(region.read(regions)) for region in regions]
             await eventually(lambda: all(region.shown for region in regions))
             changed = [eu] if event is move_slot else [eu, us]  # only a cluster has slots
             before = [await servers.primary() for servers in changed]
@@ -102,8 +106,9 @@ async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
             await eventually(
                 lambda: all(r.shown > were for r, were in zip(regions, shown, strict=True))
             )
-            for client in clients:
-                client.cancel()
+            for region, reader in zip(regions, readers, strict=True):
+                region.stopping = True  # a cancelled write may or may not be counted
+                reader.cancel()
         total = sum((region.sent for region in regions), Counter())
 
         async def equal() -> bool:

@@ -60,17 +60,23 @@ async def test_an_answer_means_that_another_region_durably_has_it(
         assert await value(session, ring["a"], "x") == 5
 
 
+async def add_until_confirmed(session, agent, total):
+    """Add 1 with a key, resending after a 504: SHORT can expire even on a healthy link."""
+    body = {"by": 1, "key": f"to-{total}", "at": now_ms()}
+
+    async def confirmed():
+        status, response = await post(session, agent, "/v1/counters/x?ack=replicated", body)
+        assert status == 504 or response["value"] == total, response
+        return status == 200
+
+    await eventually(confirmed)
+
+
 async def test_without_another_region_it_is_stored_and_said_not_to_be_confirmed(
     session: aiohttp.ClientSession,
 ) -> None:
     async with LocalRing(("a", "b"), links=True, settings=SHORT) as ring:
-        status = 0
-        async with asyncio.timeout(60):
-            while status != 200:  # the two have met
-                path = "/v1/counters/first?ack=replicated"
-                status, _ = await post(session, ring["a"], path, {"by": 1})
-        status, _ = await post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1})
-        assert status == 200
+        await add_until_confirmed(session, ring["a"], 1)
         ring.cut_off("a")
         many = [
             post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1}) for _ in range(50)
@@ -90,8 +96,7 @@ async def test_without_another_region_it_is_stored_and_said_not_to_be_confirmed(
             return await value(session, ring["b"], "x") == 51
 
         await eventually(arrived)
-        status, answer = await post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1})
-        assert (status, answer["value"]) == (200, 52)
+        await add_until_confirmed(session, ring["a"], 52)
 
 
 async def test_an_agent_of_the_same_region_does_not_count(session: aiohttp.ClientSession) -> None:
@@ -108,8 +113,7 @@ async def test_an_agent_of_the_same_region_does_not_count(session: aiohttp.Clien
         status, answer = await post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1})
         assert (status, answer["code"]) == (504, "not_replicated")
         await ring.add("b")
-        status, answer = await post(session, ring["a"], "/v1/counters/x?ack=replicated", {"by": 1})
-        assert (status, answer["value"]) == (200, 3)
+        await add_until_confirmed(session, ring["a"], 3)
 
 
 async def test_a_retry_waits_for_the_write_that_it_repeats(tmp_path: Path) -> None:

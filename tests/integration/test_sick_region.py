@@ -1,24 +1,24 @@
-"""One slow region slows the others at most by a bound, and no buffer grows."""
+"""An unresponsive region does not block the others, and no buffer grows."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import aiohttp
 import pytest
 
-from cluster.local_ring.latency import PROBE_BOARD, Latencies, Prober
 from cluster.local_ring.ring import LocalRing
-from tests.integration.local_ring_rig import SETTINGS, SUM, add, define, show
+from tests.integration.barrier import settled
+from tests.integration.local_ring_rig import SETTINGS, SUM, add, define, scores, show
+from tests.waiting import eventually
 
-PROBES_PER_S = 20.0
-MEASURE_S = 2.5
-# Far above what is usual (tens of ms) and far below one time-out of a request (10 s): a loaded
-# machine passes, an exchange that waits for the sick region does not.
-VISIBLE_P99_MS_MAX = 1_500.0
+WRITES = 20
+# No request times out, so an exchange that waited for the faulty region would block forever.
+NO_TIMEOUT = {**SETTINGS, "gossip": {**SETTINGS["gossip"], "request_timeout_s": 3_600.0}}
 GROWTH_BYTES_MAX = 32 * 2**20
 TRICKLE_S = 1.0
 
@@ -70,35 +70,26 @@ async def impostor(answer: Answer) -> AsyncIterator[tuple[tuple[str, int], Calla
         server.close()
 
 
-async def measured(prober: Prober) -> Latencies:
-    """How long writes of a and b take to be visible at the other, for a while."""
-    loop = asyncio.get_running_loop()
-    ends = loop.time() + MEASURE_S
-    return await prober.run("ab", PROBES_PER_S, lambda: loop.time() > ends)
-
-
-def bounded(latencies: Latencies) -> None:
-    p99 = latencies.quantile(0.99)
-    assert latencies.lost == 0
-    assert p99 is not None
-    assert p99 < VISIBLE_P99_MS_MAX, f"p50 {latencies.quantile(0.5)} ms, p99 {p99} ms"
+async def healthy_regions_replicate(session: aiohttp.ClientSession, ring: LocalRing) -> None:
+    """Write in a and b alternately, waiting each time until the other region ranks it."""
+    for total in range(1, WRITES + 1):
+        writer, reader = "ab" if total % 2 else "ba"
+        await add(session, ring[writer], "m", 1)
+        await eventually(partial(scores, session, ring[reader]), equals={"m": total})
 
 
 @pytest.mark.parametrize("sickness", ["hangs", never, error_500, trickle])
-async def test_the_others_go_on_at_their_pace_and_it_catches_up(sickness: str | Answer) -> None:
+async def test_the_others_keep_replicating_and_it_catches_up(sickness: str | Answer) -> None:
     async with (
         aiohttp.ClientSession() as session,
-        LocalRing(("a", "b", "c"), links=True, settings=SETTINGS) as ring,
-        AsyncExitStack() as parts,
+        LocalRing(("a", "b", "c"), links=True, settings=NO_TIMEOUT) as ring,
     ):
-        await define(session, ring, SUM, PROBE_BOARD)
-        # One for all: another would begin with members that are there already.
-        prober = await parts.enter_async_context(Prober([ring[name] for name in "ab"]))
-        bounded(await measured(prober))
+        await define(session, ring, SUM)
+        await settled(ring)
         before = [ring[name].resident_bytes for name in "ab"]
         if isinstance(sickness, str):
             ring.pause("c")
-            bounded(await measured(prober))
+            await healthy_regions_replicate(session, ring)
             ring.resume("c")
         else:
             ring.kill("c")
@@ -106,8 +97,8 @@ async def test_the_others_go_on_at_their_pace_and_it_catches_up(sickness: str | 
             assert proxy is not None
             async with impostor(sickness) as (address, connections):
                 well, proxy.upstream = proxy.upstream, address
-                bounded(await measured(prober))
-                assert connections() > 0, "nobody called the sick region: this proves nothing"
+                await eventually(connections)
+                await healthy_regions_replicate(session, ring)
                 proxy.upstream = well
                 proxy.cut()  # connections to the impostor end
                 proxy.heal()
@@ -116,4 +107,4 @@ async def test_the_others_go_on_at_their_pace_and_it_catches_up(sickness: str | 
         after = [ring[name].resident_bytes for name in "ab"]
         grown = [a - b for a, b in zip(after, before, strict=True)]
         assert max(grown) < GROWTH_BYTES_MAX, grown
-        await show(session, ring, {"m": 1})
+        await show(session, ring, {"m": WRITES + 1})

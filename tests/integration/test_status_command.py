@@ -13,6 +13,7 @@ from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
+from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.projection_rig import valkey
 
@@ -95,6 +96,7 @@ async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.Monk
 async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
     seed = f"http://127.0.0.1:{free_port()}"
     async with LocalRing(("eu",)) as ring:
+        await settled(ring)
         assert (await Cli(ring["eu"]).says("status")).startswith("All is well: 1 region")
         ring.change("eu", "ring", "seeds", [seed])
         for emptied in (False, True):
