@@ -68,13 +68,13 @@ async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) ->
             assert "127.0.0.1" not in answer.body["detail"]
         why = await Cli().says("explain", "b", "m", "--url", api.url)
         assert why.startswith("m on b, all: score 1, rank unknown: the rank store")
-        assert "Redis does not show it yet" not in why
+        assert "the score has not reached Redis yet" not in why
         ready = await api.get("/readyz")  # a balancer leaves the region in
         assert (ready.status, ready.body) == (200, {"ready": True, "reasons": []})
         ranks = await api.get("/readyz?for=ranks")
         assert (ranks.status, ranks.body) == (
             503,
-            {"ready": False, "reasons": ["ranks: Redis is down, or refuses"]},
+            {"ready": False, "reasons": ["ranks: Redis is down or rejecting commands"]},
         )
         assert (await api.get("/readyz?for=reads")).code == "malformed"
         assert (await api.get("/healthz")).status == 200

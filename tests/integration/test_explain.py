@@ -84,11 +84,11 @@ async def test_whoever_is_not_ranked_is_told_why(regions: Regions) -> None:
     await regions.send("b", "PUT", path("boards", "why", "bans", "cheat"), {"reason": "a bot"})
     await regions.holds({"why": {"all": {}}})
     for said in await everywhere(regions, "why", "cheat"):
-        assert (said["ranked"], said["why"], said["score"]) == (False, "it is banned", 9)
+        assert (said["ranked"], said["why"], said["score"]) == (False, "the member is banned", 9)
         assert said["bans"][0]["reason"] == "a bot"
     said = await explained(regions, "a", "why", "nobody")
     assert (said["ranked"], said["score"], said["parts"]) == (False, None, [])
-    assert said["why"] == "it has no entry in this window"
+    assert said["why"] == "the member has no entry in this window"
 
 
 async def test_likes_results_and_uniques(regions: Regions) -> None:

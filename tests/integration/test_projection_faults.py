@@ -293,7 +293,7 @@ def test_every_refusal_has_a_hint(answer: str, hint: str) -> None:
 
 def test_a_failed_connection_has_a_hint() -> None:
     assert "can be reached" in explain(ConnectionRefusedError("refused"))
-    assert explain(TimeoutError()).startswith("TimeoutError: no answer in time (check that")
+    assert explain(TimeoutError()).startswith("TimeoutError: timed out (check that")
     assert explain(LostByPeer()).startswith("LostByPeer (check that")
 
 
