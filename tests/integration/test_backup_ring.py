@@ -186,7 +186,7 @@ async def test_files_that_can_t_be_used_are_told_in_a_sentence(
 
         database = ring["a"].data_dir / DATABASE
         _overwrite_pages(database)
-        begins = f"error: {database}: is damaged (its pages do not fit together): "
+        begins = f"error: {database}: is corrupt (integrity check failed): "
         for line in (
             ("backup", tmp_path / "b.backup", "--config", config),
             ("import", "--quarantine", database, "--dry-run"),
@@ -194,7 +194,7 @@ async def test_files_that_can_t_be_used_are_told_in_a_sentence(
             code, output = await run(*line)
             assert (code, output.startswith(begins), output.count("\n")) == (1, True, 1), output
         code, output = await run("restore", file, "--config", config, "--dry-run")
-        assert (code, "the data that only it has is lost" in output) == (0, True), output
+        assert (code, "unreplicated data would be lost" in output) == (0, True), output
         assert "--quarantine" not in output
         assert "above 0" not in output
 
@@ -296,10 +296,10 @@ async def test_the_runbooks_commands_do_what_the_page_says(
         await ring.start("a")
         await shown_by(session, ring, ("a", "b"), {"m": 60})
         await send(session, ring["a"], "POST", "/v1/ring/members/c/remove", {"force": True})
-        output = await runbook(ring, "Import what a removed agent still had")
+        output = await runbook(ring, "Import from a removed agent")
         assert "board b: 1 cell, +5" in output
         await shown_by(session, ring, ("a", "b"), {"m": 65})
-        await runbook(ring, "Bootstrap of a new region")
+        await runbook(ring, "Watch a bootstrap")
 
 
 async def test_bad_imports_are_refused_whole(session: aiohttp.ClientSession) -> None:
@@ -308,7 +308,7 @@ async def test_bad_imports_are_refused_whole(session: aiohttp.ClientSession) -> 
         body = {"ring": "local", "agent": "gone", "incarnation": "1f", "rows": [good]}
         before = ring["a"].cells
         for wrong, detail in (
-            ({"ring": "other"}, "the file is of ring 'other'"),
+            ({"ring": "other"}, "ring 'other'"),
             ({"incarnation": "x"}, "hexadecimal number"),
             ({"rows": [good, [*good[:2], "", 1, 1, ""]]}, "rows[1]: row: slot of 0 bytes"),
             ({"rows": [["A" * 800, *good[1:]]]}, "rows[0]: space of 600 bytes"),

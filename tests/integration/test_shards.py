@@ -482,3 +482,12 @@ async def test_a_token_for_some_boards_is_for_these_in_every_shard(
         for body in ({}, {"boards": ["cup"]}, {"boards": ["eu-cup", "cup"]}):
             assert await status("eu-*", "POST", "rebuild", body) == 403, body
         assert await status("eu-*", "POST", "rebuild", {"boards": ["eu-cup"]}) == 200
+
+
+async def test_any_shard_lists_bans_after_a_position_or_a_cursor(region, session):
+    for member in ("zz-1", "zz-2"):
+        _, ban = await ask(session, "PUT", f"{region.url}/v1/bans/{member}")
+    url = f"http://127.0.0.1:{region.port + 2}/v1/bans"
+    for query in ("after=zz-1", f"after={ban['position']}&cursor=zz-1"):
+        _, page = await ask(session, "GET", f"{url}?{query}")
+        assert [each["member"] for each in page["bans"]] == ["zz-2"]
