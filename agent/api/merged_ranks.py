@@ -18,7 +18,6 @@ from cachetools import LRUCache, TTLCache
 from agent.api.shard_client import ShardCall, Shards
 from agent.boards.catalog import BoardWindow
 from agent.errors import Malformed, Unavailable
-from agent.limits import SCORE_MAX
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.histogram import EXACT_RANKS, POSITIONS, Histogram, estimated_rank
 from agent.ranks.keys import least_as_of
@@ -175,7 +174,7 @@ class MergedRanks(Ranks):
             fence.fence << encoding.b if encoding.low else ((fence.fence + 1) << encoding.b) - 1
         )
         flagged = 0
-        if abs(beyond) <= SCORE_MAX:
+        if abs(beyond) <= _composite_max(placed):
             (flagged,) = await self._better(placed, [beyond])
         shown = max(0, min(limit, flagged - offset))
         page = await self.page(placed, offset, shown)
@@ -184,7 +183,8 @@ class MergedRanks(Ranks):
     async def _composites_at(self, placed: BoardWindow, places: Sequence[int]) -> list[int]:
         """The composite scores at some places, counted from 1 for the best, by halving."""
         low = placed.encoding.low
-        ranges = [(-SCORE_MAX, SCORE_MAX) for _ in places]
+        bound = _composite_max(placed)
+        ranges = [(-bound, bound) for _ in places]
         while any(first < last for first, last in ranges):
             # The score is the worst of those that fewer than `place` members are better than.
             middles = [(first + last + low) // 2 for first, last in ranges]
@@ -306,6 +306,10 @@ class MergedRanks(Ranks):
         before = _sorted([*own.entries[:at], *_rows(above)], low=low)[-many:] if many else []
         after = _sorted([*own.entries[at + 1 :], *_rows(below)], low=low)[:many]
         return [*above[:home], own, *above[home:]], [*before, row, *after], position - len(before)
+
+
+def _composite_max(placed: BoardWindow) -> int:
+    return ((placed.encoding.score_limit + 1) << placed.encoding.b) - 1
 
 
 def _ahead_of(composite: int, *, low: bool) -> Query:
