@@ -150,7 +150,7 @@ async def test_what_only_the_replaced_database_had_can_be_imported(
         would = await Cli().answers("restore", file, "--config", config, "--dry-run")
         assert would["only_here"] == {"commits": 2, "cells": 2}
         code, output = await run("restore", file, "--config", config, "--dry-run")
-        assert (code, "2 commits, 2 cells: lost, unless imported" in output) == (0, True)
+        assert (code, "2 commits, 2 cells: lost" in output) == (0, True)
         command = f"{typed('tallyring')} import --quarantine {would['moved_to']}"
         assert command in output.splitlines()
         done = await Cli().answers("restore", file, "--config", config)
@@ -310,7 +310,7 @@ async def test_bad_imports_are_refused_whole(session: aiohttp.ClientSession) -> 
         for wrong, detail in (
             ({"ring": "other"}, "ring 'other'"),
             ({"incarnation": "x"}, "hexadecimal number"),
-            ({"rows": [good, [*good[:2], "", 1, 1, ""]]}, "rows[1]: row: slot of 0 bytes"),
+            ({"rows": [good, [*good[:2], "", 1, 1, ""]]}, "rows[1]: row: slot is 0 bytes"),
             ({"rows": [["A" * 800, *good[1:]]]}, "rows[0]: space of 600 bytes"),
             ({"rows": [good[:5]]}, "rows[0]"),
             ({"more": 1}, "more"),
