@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import structlog
-from redis.exceptions import OutOfMemoryError, ResponseError
+from redis.exceptions import OutOfMemoryError
 
 from agent.projection.window import WindowId
 from agent.ranks.client import RankClient
@@ -48,7 +48,6 @@ class Memory:
         self.limit_bytes = 0
         self._used_bytes = 0
         self._client = client
-        self._refused = False
         self._losses: dict[WindowId, _Loss] = {}
 
     @property
@@ -58,12 +57,8 @@ class Memory:
 
     async def look(self) -> None:
         """Read the server's memory settings; log a warning when it begins to evict."""
-        if self._refused:
-            return
-        try:
-            info = await self._client.command("INFO", "memory")
-        except ResponseError:  # forbidden by an ACL: evictions are noticed all the same
-            self._refused = True
+        info = await self._client.optional("INFO", "memory")
+        if info is None:  # evictions are noticed all the same
             return
         evicted, limit_bytes = self.evicts, self.limit_bytes
         self.limit_bytes = int(info.get("maxmemory", 0))

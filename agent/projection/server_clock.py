@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import structlog
-from redis.exceptions import NoPermissionError
 
 from agent.limits import CLOCK_OFF_MS
 from agent.ranks.client import RankClient
@@ -34,10 +33,11 @@ class ServerClock:
     async def look(self) -> None:
         """Measure the offset; log a warning when it becomes large."""
         began_ms = self._now_ms()
-        try:
-            seconds, microseconds = await self._client.command("TIME")
-        except NoPermissionError:  # an ACL forbids it: ranks do without
+        response = await self._client.optional("TIME")
+        if response is None:
+            self.offset_ms = None
             return
+        seconds, microseconds = response
         server_ms = int(seconds) * 1_000 + int(microseconds) // 1_000
         was_off = self.off_ms
         self.offset_ms = server_ms - (began_ms + self._now_ms()) // 2

@@ -11,6 +11,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -29,7 +30,15 @@ READ_CONNECTIONS_MAX = 16  # each serves thousands of reads a second
 WRITE_CONNECTIONS_MAX = 2  # the projector sends one command at a time
 PIPELINE_MAX = 500  # commands in one round trip
 SILENT_S = 1.0  # how long a command may take after one that had no answer
+BLOCKED_RETRY_S = 60.0  # until a rejected optional command is tried again
 CONNECTION_S = 5.0  # then a new one is made, which takes about a millisecond
+# Everything that an agent sends, directly or from its scripts; valid from Redis 6.2 on.
+ACL_RULES = (
+    "~lb:* ~ct:* ~tr:* -@all +eval +evalsha +get +mget +set +hgetall +hmget +hset +exists +unlink"
+    " +rename +scan +pexpire +persist +pttl +zadd +zrem +zcard +zcount +zscore +zmscore +zrange"
+    " +zrevrange +zrank +zrevrank +zrandmember +zscan +select +readonly +cluster|slots +ping +role"
+    " +time +info +client|setname"
+)
 
 
 @dataclass(slots=True)
@@ -55,8 +64,9 @@ class _Pool(BlockingConnectionPool):
     renewal: Renewal
     finder: Finder | None = None
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, client_name: str = "tallyring", **settings: Any) -> None:
         super().__init__(**settings)
+        self._client_name = client_name  # redis-py would fail to connect where CLIENT is blocked
         self._made_s: dict[AbstractConnection, float] = {}
 
     async def ensure_connection(self, connection: AbstractConnection) -> None:
@@ -73,7 +83,12 @@ class _Pool(BlockingConnectionPool):
                 vars_of: Any = connection
                 vars_of.host, vars_of.port = found
         await super().ensure_connection(connection)
-        if new and self.finder is not None and self.finder.reads_in_cluster:
+        if not new:
+            return
+        with suppress(ResponseError):
+            await connection.send_command("CLIENT", "SETNAME", self._client_name)
+            await connection.read_response()
+        if self.finder is not None and self.finder.reads_in_cluster:
             await connection.send_command("READONLY")
             await connection.read_response()
 
@@ -105,6 +120,7 @@ class RankClient:
         servers = Servers.of(url)
         self._timeout_s = timeout_s
         self._silent = False  # whether the last command had no answer
+        self._blocked_until_s: dict[tuple[str, ...], float] = {}
         self.renewal = renewal or Renewal()
         # Only TCP connections take this setting.
         keepalive = {} if url.startswith("unix:") else {"socket_keepalive": True}
@@ -117,7 +133,7 @@ class RankClient:
             retry=Retry(NoBackoff(), 0),
             protocol=2,
             decode_responses=False,
-            client_name="tallyring",
+            driver_info=None,  # no CLIENT SETINFO, which an ACL for Redis 6.2 can't name
             **keepalive,
         )
         pool.make_connection()  # type: ignore[no-untyped-call]  # raises where an option is unknown
@@ -130,6 +146,21 @@ class RankClient:
     async def command(self, *parts: str | bytes | int) -> Any:
         """Send one command; the answer has bytes, integers and lists of them."""
         return await self._limited(self._redis.execute_command(*parts))  # type: ignore[no-untyped-call]  # redis-py's own
+
+    async def optional(self, *parts: str) -> Any:
+        """Send a diagnostic command; None if the server rejects it, as managed Redis may."""
+
+        async def send() -> Any:
+            with suppress(ResponseError):
+                return await self._redis.execute_command(*parts)  # type: ignore[no-untyped-call]
+            return None
+
+        if time.monotonic() < self._blocked_until_s.get(parts, -math.inf):
+            return None
+        response = await self._limited(send())
+        if response is None:
+            self._blocked_until_s[parts] = time.monotonic() + BLOCKED_RETRY_S
+        return response
 
     async def hashes(self, keys: Sequence[str]) -> list[dict[bytes, bytes]]:
         """Whole hashes; empty ones for missing keys."""
@@ -174,23 +205,21 @@ class RankClient:
         await self._redis.aclose()
 
 
-_CLUSTER = "this is a node of a cluster: write redis+cluster:// in redis.url"
-_MOVING = "the cluster moves these keys: nothing to do, ranks are back when they have moved"
+_CLUSTER = "this server is a cluster node; use redis+cluster:// in redis.url"
+_MOVING = "the cluster is migrating these keys; ranks resume when it finishes"
 # By redis-py's type of the error; by its first word where there is no type.
 _HINTS = {
     "OutOfMemoryError": (
-        "Redis has reached its maxmemory: raise it, or delete keys of other programs"
+        "Redis has reached maxmemory: raise it or delete other applications' keys"
     ),
-    "ReadOnlyError": "this server is a replica: promote it, or let redis.url lead to the primary",
-    "BusyLoadingError": "Redis is loading its file: nothing to do, it answers afterwards",
-    "AuthenticationError": "give the user and password in redis.url as Redis has them",
-    "NoPermissionError": "let this user run all commands on lb:{s0}:*, ct:{s0}:* and tr:{s0}:*",
-    "NOREPLICAS": (
-        "Redis wants more replicas than it has (min-replicas-to-write): start them again"
-    ),
-    "MISCONF": "Redis can't save to its disk and refuses writes: see its log",
-    "MasterDownError": "this replica has lost its primary: promote it, or repair the link",
-    "ClusterDownError": "the cluster has lost a primary: nothing to do if a replica takes over",
+    "ReadOnlyError": "this server is a replica; promote it or point redis.url at the primary",
+    "BusyLoadingError": "Redis is loading its dataset; ranks resume when it finishes",
+    "AuthenticationError": "check the username and password in redis.url",
+    "NoPermissionError": f"grant this user the ACL rules {ACL_RULES}",
+    "NOREPLICAS": ("Redis has fewer replicas than min-replicas-to-write; restart them"),
+    "MISCONF": "Redis rejects writes because it cannot save to disk; check its log",
+    "MasterDownError": "this replica has lost its primary; promote it or restore replication",
+    "ClusterDownError": "the cluster has lost a primary; ranks resume after failover",
     "MovedError": _CLUSTER,
     "ClusterCrossSlotError": _CLUSTER,
     "AskError": _MOVING,
@@ -209,5 +238,5 @@ def _hint(error: Exception) -> str:
         if name in _HINTS:
             return _HINTS[name]
     if isinstance(error, ResponseError):
-        return "Redis refuses the command: check its version and its ACL"
-    return "check that the server of redis.url runs and can be reached"
+        return "Redis rejected a required command; check its version (6.2+), ACL and rename-command"
+    return "check that the server at redis.url is running and reachable"

@@ -7,10 +7,10 @@ after each error: so failovers, moved slots and demoted primaries heal without m
 
 from __future__ import annotations
 
+import asyncio
 import random
 import time
 from binascii import crc_hqx
-from collections import deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlencode
@@ -19,10 +19,11 @@ from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import ConnectionError as NoServerError
-from redis.exceptions import RedisError
+from redis.exceptions import RedisError, ResponseError
 
 SLOTS = 16_384
 ASK_S = 1.0  # for one server that is asked where another one is
+HEDGE_S = 0.1  # without a response, until the next server is asked as well
 KNOWN_S = 0.2  # for which the answer holds: connections are often made together
 SENTINEL_PORT, REDIS_PORT = 26_379, 6_379
 
@@ -55,22 +56,22 @@ class Servers(NamedTuple):
         if not kind:
             return cls("", url, ())
         if kind not in ("sentinel", "cluster") or scheme not in ("redis", "rediss"):
-            raise ValueError(f"{scheme}+{kind}:// is neither +sentinel:// nor +cluster://")
+            raise ValueError(f"has the unsupported scheme {scheme}+{kind}://")
         place, _, options = url.partition("://")[2].partition("?")
         location, _, path = place.partition("/")
         user, at, hosts = location.rpartition("@")
         port = SENTINEL_PORT if kind == "sentinel" else REDIS_PORT
         addresses = tuple(_address(host, port) for host in hosts.split(",") if host)
         if not addresses:
-            raise ValueError("it names no server")
+            raise ValueError("has no server address")
         service, _, database = path.partition("/")
         query = dict(parse_qsl(options))
         if kind == "cluster":
             service, database = "", service
             if database not in ("", "0"):
-                raise ValueError("a cluster has database 0 alone")
+                raise ValueError("must use database 0 with a cluster")
         elif not service:
-            raise ValueError("behind the Sentinels it needs the name of their primary, as /main")
+            raise ValueError("needs the Sentinel service name as its path, for example /main")
         password = query.pop("sentinel_password", None)
         host, port = addresses[0]
         shown = f"[{host}]" if ":" in host else host
@@ -88,6 +89,8 @@ def _address(text: str, default: int) -> Address:
     host, colon, port = text.rpartition(":")
     if not colon or port.endswith("]"):
         host, port = text, str(default)
+    if not (port.strip().isdecimal() and 0 < int(port) < 2**16):
+        raise ValueError("has an invalid port; in a password, write / as %2F and ? as %3F")
     return host.strip("[]"), int(port)
 
 
@@ -111,7 +114,9 @@ class Finder:
         }
         self._settings["ssl"] = servers.url.startswith("rediss:")
         first = settings.get("host", "localhost"), settings.get("port", REDIS_PORT)
-        self._asked = deque(servers.addresses or (first,))
+        self._configured = servers.addresses or (first,)
+        self._discovered: Sequence[Address] = ()  # the cluster's nodes, as last reported
+        self._preferred = self._configured[0]  # the last server that knew the primary
         if self._kind == "sentinel":
             self._settings |= {"username": None, "password": servers.sentinel_password}
         self._found: Sequence[Address] = ()
@@ -135,38 +140,62 @@ class Finder:
         return random.choice(replicas) if replicas and self._replica else primary  # noqa: S311
 
     async def _find(self) -> Sequence[Address]:
-        """The primary, then its replicas, as one of the known servers tells."""
-        said = ""
-        for _ in range(len(self._asked)):
-            host, port = self._asked[0]
-            server = Redis(
-                host=host,
-                port=port,
-                socket_timeout=ASK_S,
-                socket_connect_timeout=ASK_S,
-                retry=Retry(NoBackoff(), 0),
-                protocol=2,
-                **self._settings,
-            )
-            try:
-                async with server:
-                    found = await self._ask(server, host)
-            except (RedisError, OSError) as error:
-                said = str(error)
-                found = []
-            if found:
-                return found
-            self._asked.rotate(-1)  # it is down, or knows nothing
-        where = ", ".join(f"{host}:{port}" for host, port in self._asked)
-        raise NoServerError(f"none of {where} knows the primary{said and f': {said}'}")
+        """The primary, then its replicas, from the first known server that reports them.
 
-    async def _ask(self, server: Redis, host: str) -> list[Address]:
+        Requests overlap: a frozen server would otherwise use up the caller's whole time limit.
+        """
+        addresses = list(dict.fromkeys((self._preferred, *self._configured, *self._discovered)))
+        servers: list[Address] = []
+        cause = ""
+
+        async def request(address: Address) -> None:
+            nonlocal servers, cause
+            try:
+                if reported := await self._request(address):
+                    servers, self._preferred = reported, address
+            except (RedisError, OSError) as error:
+                cause = f": {error}"
+
+        remaining, pending = addresses.copy(), set[asyncio.Task[None]]()
+        async with asyncio.TaskGroup() as group:
+            while not servers and (remaining or pending):
+                if remaining:
+                    pending.add(group.create_task(request(remaining.pop(0))))
+                _, pending = await asyncio.wait(
+                    pending, timeout=HEDGE_S, return_when=asyncio.FIRST_COMPLETED
+                )
+            for task in pending:
+                task.cancel()
+        if servers:
+            return servers
+        names = ", ".join(f"{host}:{port}" for host, port in addresses)
+        raise NoServerError(f"could not discover the primary from {names}{cause}")
+
+    async def _request(self, address: Address) -> list[Address]:
+        async with Redis(
+            host=address[0],
+            port=address[1],
+            socket_timeout=ASK_S,
+            socket_connect_timeout=ASK_S,
+            retry=Retry(NoBackoff(), 0),
+            protocol=2,
+            driver_info=None,
+            **self._settings,
+        ) as server:
+            return await self._ask(server, address)
+
+    async def _ask(self, server: Redis, here: Address) -> list[Address]:
         ask: Any = server.execute_command
         if self._kind == "cluster":
-            for first, last, *nodes in await ask("CLUSTER", "SLOTS"):
-                if first <= self._slot <= last:
-                    return [((node[0] or host.encode()).decode(), node[1]) for node in nodes]
-            return []
+            owners = {
+                range(first, last + 1): [
+                    (node[0].decode() if node[0] else here[0], node[1]) for node in nodes
+                ]
+                for first, last, *nodes in await ask("CLUSTER", "SLOTS")
+            }
+            if owners:
+                self._discovered = [node for nodes in owners.values() for node in nodes]
+            return next((nodes for slots, nodes in owners.items() if self._slot in slots), [])
         if self._kind == "sentinel":
             primary = await ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._service)
             if primary is None:
@@ -175,8 +204,10 @@ class Finder:
             states = [dict(zip(each[::2], each[1::2], strict=True)) for each in replicas]
             up = [each for each in states if each[b"flags"] == b"slave"]
             return [_told(*primary), *(_told(each[b"ip"], each[b"port"]) for each in up)]
-        role, _, replicas = (await ask("ROLE"))[:3]
-        here = self._asked[0]
+        try:
+            role, _, replicas = (await ask("ROLE"))[:3]
+        except ResponseError:  # blocked: replicas can't be discovered
+            return [here]
         return [here, *(_told(*each[:2]) for each in replicas)] if role == b"master" else [here]
 
 

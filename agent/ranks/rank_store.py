@@ -6,6 +6,7 @@ from agent.config import EMBEDDED, Config
 from agent.errors import ConfigError
 from agent.ranks.client import READ_CONNECTIONS_MAX, WRITE_CONNECTIONS_MAX, RankClient
 from agent.ranks.embedded import EmbeddedValkey
+from agent.ranks.url_options import check_url
 
 
 class RankStore:
@@ -46,18 +47,15 @@ class RankStore:
             embedded = EmbeddedValkey(config.agent.data_dir, config.redis.port, guarded=guarded)
             await embedded.start()
             url = embedded.url
+        check_url(url)
         try:
             replica = config.redis.read == "replica"
             shard = config.served[0]
             return cls(url, config.redis.timeout_s, embedded, shard, replica=replica)
-        except (ValueError, TypeError) as error:  # from redis-py
-            if "integer" in str(error):  # where a password has a slash, a part of it is the "port"
-                raise ConfigError(
-                    "redis.url",
-                    "can't be used: its port is no number",
-                    hint="in a password / is written as %2F, # as %23, ? as %3F and @ as %40",
-                ) from None
-            raise ConfigError("redis.url", f"can't be used: {error}") from error
+        except TypeError as error:  # such as `path` for TCP
+            raise ConfigError(
+                "redis.url", f"an option does not apply to its scheme: {error}"
+            ) from error
 
     async def run(self) -> None:
         """Restart the embedded server when it dies, until `close`; returns at once without one."""
