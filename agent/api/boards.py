@@ -53,15 +53,15 @@ OVERRULED_WINDOWS_MAX = 100  # of each series, the newest: what is counted for a
 OVERRULED_MEMBERS_MAX = 10_001  # a count beyond this says "many", and stays cheap
 
 
-EXPECTED = ("If-Match", "the ETag of the board that is to be changed; another one is a 409")
-LOST_GENERATION = Query("generation", "integer", "default: the newest that holds any of it")
-PREVIEW = Query("preview", "boolean", "say what would change, and change nothing", False)
+EXPECTED = ("If-Match", "Apply the change only if the board has this ETag; otherwise 409.")
+LOST_GENERATION = Query("generation", "integer", "Defaults to the newest generation with entries.")
+PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 
 
 class FullWindow(msgspec.Struct):
-    """A window as it is defined, with its defaults; null what does not go with it.
+    """A window definition with defaults applied. Fields that do not apply are null.
 
-    `certify` is there where a window ends: whether it gets a certified final.
+    `certify` is present for windows that end, and enables certified final standings.
     """
 
     name: str
@@ -74,7 +74,7 @@ class FullWindow(msgspec.Struct):
 
 
 class FullDefinition(msgspec.Struct):
-    """A definition with its defaults filled in. It can be sent back as it is."""
+    """A board definition with defaults applied. It is valid as a request body."""
 
     rule: Rule
     order: Order
@@ -90,12 +90,14 @@ class FullDefinition(msgspec.Struct):
 
 
 class WindowOfBoard(msgspec.Struct):
-    """How a window counts, and which one is open now.
+    """A window's tie resolution and its current period.
 
-    `tick_ms` is the unit in which times are compared and `b` how many bits of a Redis score hold
-    them (null and 0 where ties go without time). `window`, `start` and `end` are those of the open
-    one, null where none is; `start` and `end` are null as well for `all`, which has none.
-    `next_reset` is when the next one opens, or the open one ends for good; null for `all`.
+    `tick_ms` is the resolution of tie-breaking times, and `b` is the number of bits reserved for
+    them (null and 0 if ties do not depend on time). To decode Redis scores, use the `b` in the
+    set's meta hash, which is lower if totals have outgrown the score range.
+
+    `window`, `start` and `end` describe the open period and are null if none is open. `next_reset`
+    is when the next period opens or the last one ends. For `all`, the three times are null.
     """
 
     name: str
@@ -108,12 +110,11 @@ class WindowOfBoard(msgspec.Struct):
 
 
 class OverruledDefinition(msgspec.Struct):
-    """A definition that lost against a concurrent one of another agent.
+    """A definition that was overruled by a concurrent definition from another agent.
 
-    `generation` is the one it was written in. `members` is how many have entries under it, in the
-    fullest of its newest windows, there or in the board's generation, counted up to 10,001. A
-    window that counts alike under the winner (same rule, order, zone) is the winner's own, and
-    nothing of it is lost.
+    `generation` is the generation it was written in. `members` is the member count of its largest
+    recent window, in that generation or the current one, capped at 10,001 per shard. Windows with
+    the same rule, order and zone in the winning definition keep all their entries.
     """
 
     agent: str
@@ -124,7 +125,7 @@ class OverruledDefinition(msgspec.Struct):
 
 
 class FieldChange(msgspec.Struct):
-    """A field of a definition, as it was and as it is."""
+    """A changed definition field with its old and new values."""
 
     field: str
     before: Any
@@ -140,9 +141,10 @@ class OverruledEntry(msgspec.Struct):
 
 
 class OverruledEntriesAnswer(msgspec.Struct):
-    """Entries that were counted under an overruled definition, by member; they show on no page.
+    """Scores recorded under an overruled definition, sorted by member. They are not ranked.
 
-    `generation` is the one they were counted in. `next`: go on after this name; null at the end.
+    `generation` is the generation they were recorded in. `next` is the cursor for the next page,
+    or null on the last page.
     """
 
     board: str
@@ -154,14 +156,15 @@ class OverruledEntriesAnswer(msgspec.Struct):
 
 
 class BoardAnswer(msgspec.Struct):
-    """A board that is in use.
+    """An active board.
 
-    `version` counts changes within a generation, `generation` counts resets. `written_by` is the
-    agent that took the last change, null for a built-in board. `score` is the range in force.
-    `windows` is in the order of the definition. `overruled` is there where one board is shown;
-    `changed` (whether it differs from before), `created` (there was none before) and `preview`
-    (nothing was stored) where one is defined or reset, `changes` (field by field) where a
-    definition takes the place of another.
+    `generation` increases with each reset, and `version` with each change within a generation.
+    `written_by` is the agent that accepted the last change (null for a built-in board). `score` is
+    the effective score range. `windows` follows the order of the definition.
+
+    Reading a single board also returns `overruled`. Defining or resetting one also returns
+    `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
+    definition was modified.
     """
 
     board: str
@@ -179,7 +182,7 @@ class BoardAnswer(msgspec.Struct):
 
 
 class BoardsAnswer(msgspec.Struct):
-    """A part of the list of boards, by name. `total` is how many there are."""
+    """A page of boards, sorted by name. `total` is the number of boards on all pages."""
 
     boards: list[BoardAnswer]
     offset: int
@@ -187,7 +190,7 @@ class BoardsAnswer(msgspec.Struct):
 
 
 class RetiredAnswer(msgspec.Struct):
-    """A board that was retired."""
+    """Confirmation that a board was retired."""
 
     board: str
     retired: bool
@@ -210,12 +213,12 @@ SHARD_KEYS_SHUT = ShardCall("keys_shut", str, bool)
     shard="policy",
 )
 async def define_board(call: Call) -> BoardAnswer:
-    """Define a board, or change it."""
+    """Create a board or replace its definition. Omitted windows are removed."""
     name = call.path("board")
     if not BOARD_NAME.fullmatch(name):
         raise Malformed(
-            f"board: {name[:80]!r} is not a board name",
-            hint="1 to 64 of a-z, 0-9, '.', '_', '-', beginning with a letter or a digit",
+            f"board: {name[:80]!r} is not a valid board name",
+            hint="use 1 to 64 characters from a-z, 0-9, '.', '_' and '-'; start with a-z or 0-9",
         )
     definition = _checked(await call.decode(Definition))
     return await _change(call, Define(name, definition, _expected(call)))
@@ -233,7 +236,7 @@ async def define_board(call: Call) -> BoardAnswer:
     shard="policy",
 )
 async def reset_board(call: Call) -> BoardAnswer:
-    """Start a new generation of a board, with a new definition if one is given."""
+    """Reset a board by starting a new generation, optionally with a new definition."""
     definition = _checked(await call.decode(Definition)) if call.request.can_read_body else None
     name = call.path("board")
     opens_keys = any(await SHARD_KEYS_SHUT.ask_others(call.services.shards, name))
@@ -291,7 +294,7 @@ async def _change(call: Call, change: Define | Reset) -> BoardAnswer:
     shard="policy",
 )
 async def retire_board(call: Call) -> RetiredAnswer:
-    """Retire a board: it takes no entries and has no ranks until it is defined anew."""
+    """Retire a board. It accepts no entries and has no ranks until it is defined again."""
     name = call.path("board")
     await call.services.queue.submit(Retire(name, _expected(call)))
     return RetiredAnswer(name, retired=True)
@@ -299,7 +302,7 @@ async def retire_board(call: Call) -> RetiredAnswer:
 
 @Route("GET", "/v1/boards", "read", query=(OFFSET, LIMIT), boards="any")
 async def list_boards(call: Call) -> BoardsAnswer:
-    """List the boards in use that the caller's token is for."""
+    """List the active boards that the caller's token can access."""
     boards = [b for b in call.services.queue.state.catalog if call.caller.allows(b.name)]
     offset = call.query["offset"]
     part = boards[offset : offset + call.query["limit"]]
@@ -308,7 +311,7 @@ async def list_boards(call: Call) -> BoardsAnswer:
 
 @Route("GET", "/v1/boards/{board}", "read", answer=BoardAnswer, codes=("unknown_board",))
 async def show_board(call: Call) -> web.Response:
-    """Show a board."""
+    """Get a board's definition and current windows."""
     board = call.services.queue.state.catalog.board(call.path("board"))
     answer = _shown(call, board)
     answer.overruled = []
@@ -361,8 +364,8 @@ async def list_overruled(call: Call) -> OverruledEntriesAnswer:
     if overruled is None:
         raise NotFound(
             "unknown_agent",
-            f"agent: no definition of board {board.name!r} by {agent[:80]!r} is overruled",
-            hint="GET /v1/boards/{board} lists those that are",
+            f"agent: board {board.name!r} has no overruled definition from {agent[:80]!r}",
+            hint="GET /v1/boards/{board} lists the overruled definitions",
         )
     series, window = _window_of(overruled, query["window"], services.board_now_ms())
     generations = overruled.generations
@@ -407,11 +410,11 @@ def _window_of(overruled: Overruled, text: str | None, now_ms: int) -> tuple[Ser
     window = overruled.window(text, now_ms)
     if window is None:
         names = ", ".join(series.name for series in overruled.series())
-        meaning = "open now" if text is None else f"{text[:80]!r}"
+        meaning = "open window" if text is None else f"window {text[:80]!r}"
         raise NotFound(
             "unknown_window",
-            f"window: the definition counts in none that is {meaning}",
-            hint=f"it counts in: {names}",
+            f"window: the overruled definition has no {meaning}",
+            hint=f"available windows: {names}",
         )
     return window
 

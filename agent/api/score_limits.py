@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 import msgspec
@@ -68,7 +68,8 @@ def _narrowed(old: Board, new: Board, now_ms: int) -> Iterator[tuple[BoardWindow
 
 async def _check_shard(services: Services, shard: int, placed: BoardWindow, old_limit: int) -> None:
     shards, limit = services.shards, placed.encoding.score_limit
-    list_spaces, scan_page = partial(_spaces_here, services), partial(_scan_here, services)
+    list_spaces: Callable[[bytes], Awaitable[list[bytes]]] = partial(_spaces_here, services)
+    scan_page: Callable[[Scan], Awaitable[ScanPage]] = partial(_scan_here, services)
     if shard != shards.own:
         list_spaces = partial(SHARD_SPACES.ask, shards, shard)
         scan_page = partial(SHARD_SCAN.ask, shards, shard)

@@ -43,17 +43,18 @@ TIMED_TIES: tuple[Ties, ...] = ("first", "last")
 KEY_RETENTION_MS = 3_600_000
 HALF_LIFE_MS_MAX = 366 * 86_400_000
 DURATION_MS_MIN = 60_000  # of `key_retention` and `half_life`
+_RESET_HINT = "POST .../reset with the new definition starts a new generation"
 
 
 class ScoreRange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The least and the greatest score of a member; an entry that would leave it is refused."""
+    """The allowed score range. An entry that would move a score outside it is rejected."""
 
     min: Amount
     max: Amount
 
 
 class Rate(Numbers, frozen=True, forbid_unknown_fields=True):
-    """How many entries of one member an agent takes: `per_member` of them in `per_s` seconds."""
+    """A rate limit, enforced by each agent: `per_member` entries per member in `per_s` seconds."""
 
     per_member: Annotated[Whole, msgspec.Meta(ge=1, le=1_000_000)]
     per_s: Annotated[Whole, msgspec.Meta(ge=1, le=86_400)] = 1
@@ -65,20 +66,20 @@ ALL = WindowSpec("all")
 class Definition(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True
 ):
-    """A board's definition, as its owner writes it and as its cell's body keeps it.
+    """A board definition.
 
-    rule: how writes from all regions merge into the score.
-    order: which score is better.
-    grow_only: a `sum` board that refuses negative adds.
-    ties: who ranks higher at the same score; by default `first`, and `member` for the rules
-        `distinct`, `unique` and `trend`, which know no time.
-    windows: over which times entries are counted.
-    score: the range of scores; undeclared, it follows from rule and ties.
-    rate: how many entries of one member each agent takes.
-    results: `keep` keeps each result under its key, so that one can be taken back.
-    key_retention: how long a key is remembered ("1h" by default, at most 7 days).
-    half_life: of a `trend` board: after this time an entry counts half.
-    min_entries: of a `mean` board: members with fewer entries have no rank (1 by default).
+    - `rule`: how entries from all regions combine into a score.
+    - `order`: whether high or low scores rank first.
+    - `grow_only`: on a `sum` board, reject negative increments.
+    - `ties`: how equal scores are ranked. Defaults to `first`, or to `member` for the rules
+      `distinct`, `unique` and `trend`, which store no timestamps.
+    - `windows`: the time windows in which entries are counted.
+    - `score`: the allowed score range. The default depends on `rule` and `ties`.
+    - `rate`: the per-member rate limit.
+    - `results`: `keep` stores each result under its key so that it can be retracted.
+    - `key_retention`: how long idempotency keys are kept (default 1 hour, maximum 7 days).
+    - `half_life`: on a `trend` board, the time in which an entry's weight halves.
+    - `min_entries`: on a `mean` board, the entries a member needs to be ranked (default 1).
     """
 
     rule: Rule
@@ -184,27 +185,25 @@ def check(definition: Definition) -> Definition:
     rule = definition.rule_type
     _check_options(definition)
     if definition.low and rule.sketched:
-        raise Malformed(
-            f"order: a board with rule {rule.name!r} keeps the heaviest members, 'high'"
-        )
+        raise Malformed(f"order: rule {rule.name!r} only supports 'high'")
     if not rule.timed and definition.tie_order in TIMED_TIES:
         raise Malformed(
-            f"ties: {definition.ties!r} needs a time, which rule {rule.name!r} does not keep",
-            hint="'member' (the default) or 'shared'",
+            f"ties: {definition.ties!r} needs timestamps, which rule {rule.name!r} does not store",
+            hint="use 'member' (the default) or 'shared'",
         )
     windows = _checked_windows(definition)
     score = definition.score
     if score is not None:
         if not rule.timed:
-            raise Malformed(f"score: goes with an entry's number, not with rule {rule.name!r}")
+            raise Malformed(f"score: rule {rule.name!r} does not support a score range")
         low, high = _bound(score.min, "score.min"), _bound(score.max, "score.max")
         if low > high:
-            raise Malformed(f"score.min: {low} is above score.max, {high}")
+            raise Malformed(f"score.min: {low} is greater than score.max ({high})")
         score = ScoreRange(low, high)
     if definition.results is not None and any(spec.endless for spec in windows):
         raise Malformed(
-            "results: a board that keeps them has windows that end",
-            hint="leave 'all' out: day, week, month or a season",
+            "results: 'keep' requires windows that end",
+            hint="replace 'all' with day, week, month or a season",
         )
     default_ties = msgspec.structs.replace(definition, ties=None).tie_order
     return msgspec.structs.replace(
@@ -223,36 +222,35 @@ def _check_options(definition: Definition) -> None:
     for field in definition.__struct_fields__:
         names = [repr(rule.name) for rule in RULES.values() if field in rule.options]
         if names and getattr(definition, field) and field not in definition.rule_type.options:
-            kept = " that keeps its results" if definition.results else ""
+            kept = " with results 'keep'" if definition.results else ""
             raise Malformed(
-                f"{field}: goes with rule {' or '.join(names)}, not with {definition.rule!r}{kept}"
+                f"{field}: requires rule {' or '.join(names)}, not {definition.rule!r}{kept}"
             )
 
 
 def _checked_windows(definition: Definition) -> tuple[WindowSpec, ...]:
     given = definition.windows
     if not 0 < len(given) <= WINDOWS_MAX:
-        raise Malformed(f"windows: {len(given)} are given; 1 to {WINDOWS_MAX} are possible")
+        raise Malformed(f"windows: expected 1 to {WINDOWS_MAX} windows, got {len(given)}")
     windows = tuple(check_window(spec, f"windows[{i}]") for i, spec in enumerate(given))
     names = [spec.name for spec in windows]
     for name in names:
         if names.count(name) > 1:
-            raise Malformed(f"windows: {name!r} is there twice")
+            raise Malformed(f"windows: {name!r} is listed twice")
     zones: dict[str, WindowSpec] = {}
     for index, spec in enumerate(windows):
         if spec.slides and definition.rule_type.sketched:
             raise Malformed(
-                f"windows[{index}].name: a board with rule {definition.rule!r} has no sliding"
-                " windows",
-                hint="half_life makes old entries fade",
+                f"windows[{index}].name: rule {definition.rule!r} does not support sliding windows",
+                hint="use half_life to make old entries decay",
             )
         counted = buckets_of(spec)[0].name if spec.slides else spec.name
         other = zones.setdefault(counted, spec)
         if other.zone != spec.zone:  # two series of one name: ids would mean two things
             raise Malformed(
-                f"windows[{index}].zone: {spec.name!r} counts in {counted}s of {spec.zone}, and"
-                f" {other.name!r} in {counted}s of {other.zone}",
-                hint="give both the same zone",
+                f"windows[{index}].zone: {spec.name!r} uses {counted}s in {spec.zone}, but"
+                f" {other.name!r} uses {counted}s in {other.zone}",
+                hint="use the same zone for both",
             )
     return windows
 
@@ -268,9 +266,7 @@ def _half_life(definition: Definition, windows: tuple[WindowSpec, ...]) -> str |
     if definition.half_life is None:
         return None
     if not all(spec.endless for spec in windows):
-        raise Malformed(
-            "half_life: goes with the window 'all' alone; other windows end by themselves"
-        )
+        raise Malformed("half_life: requires 'all' to be the only window")
     return duration_text(_within(definition.half_life, "half_life", HALF_LIFE_MS_MAX))
 
 
@@ -278,7 +274,7 @@ def _within(text: str, field: str, most_ms: int) -> int:
     ms = parse_duration(text, field)
     if not DURATION_MS_MIN <= ms <= most_ms:
         bounds = f"{duration_text(DURATION_MS_MIN)} to {duration_text(most_ms)}"
-        raise OutOfRange("out_of_range", f"{field}: {text!r} is not within {bounds}")
+        raise OutOfRange("out_of_range", f"{field}: {text!r} is outside the range {bounds}")
     return ms
 
 
@@ -286,7 +282,7 @@ def _bound(number: int | float, field: str) -> int:
     if isinstance(number, float) and not number.is_integer():
         raise Malformed(f"{field}: {number!r} is not an integer")
     if not -SCORE_MAX <= number <= SCORE_MAX:
-        raise OutOfRange("out_of_range", f"{field}: beyond the limit of +-{SCORE_MAX} (2^53 - 1)")
+        raise OutOfRange("out_of_range", f"{field}: exceeds the limit of +-{SCORE_MAX} (2^53 - 1)")
     return int(number)
 
 
@@ -326,8 +322,8 @@ def changeable(old: Definition, new: Definition, board: str) -> None:
 def _depends(field: str, board: str, before: object) -> Conflict:
     return Conflict(
         "board_conflict",
-        f"{field}: board {board!r} has {before!r}, and its numbers depend on it",
-        hint="POST .../reset with the new definition starts a new generation",
+        f"{field}: cannot be changed from {before!r}; the scores of board {board!r} depend on it",
+        hint=_RESET_HINT,
     )
 
 
@@ -355,9 +351,9 @@ def opening(
         if series.endless or (only is not None and only.start_ms <= now_ms):
             raise Conflict(
                 "board_conflict",
-                f"windows: {series.name!r} has begun before it is added, and board {board!r} has"
-                " entries that it would lack",
-                hint="POST .../reset with the new definition starts a new generation",
+                f"windows: {series.name!r} has already started, so it would miss earlier entries"
+                f" of board {board!r}",
+                hint=_RESET_HINT,
             )
         opens_ms[series.name] = now_ms
     return opens_ms
@@ -388,7 +384,7 @@ def to_body(
             return body.pack({"seen": dict(known), **content}, "definition", BODY_BYTES_MAX)
         except TooLarge as error:
             if not known:
-                hint = "fewer windows, or shorter names of seasons"
+                hint = "use fewer windows or shorter season names"
                 raise TooLarge(error.detail, hint=hint) from None
             del known[0]
 

@@ -48,16 +48,16 @@ def check_expected(catalog: Catalog, name: str, expected: frozenset[str] | None)
     if board is None or board.definition is None:
         raise Conflict(
             "board_conflict",
-            f"board: {name!r} is not in use, so it isn't what If-Match names",
-            hint="GET /v1/boards lists the boards in use",
+            f"board: {name!r} does not exist or is retired, so If-Match cannot match",
+            hint="GET /v1/boards lists the active boards",
         )
     if expected.isdisjoint({"*", tag_of(board)}):
-        by = f", by agent {board.agent!r}" if board.agent else ""
+        by = f", written by agent {board.agent!r}" if board.agent else ""
         raise Conflict(
             "board_conflict",
-            f"board: {name!r} was changed meanwhile: it is in generation {board.generation},"
+            f"board: {name!r} does not match If-Match; it is at generation {board.generation},"
             f" version {board.version}{by}",
-            hint="look at it with GET /v1/boards/{board}, and send If-Match with that ETag",
+            hint="get the current ETag from GET /v1/boards/{board} and retry",
         )
 
 
@@ -84,7 +84,7 @@ def next_version(
     board = catalog.find(name)
     if board is None:
         if len(catalog) >= BOARDS_MAX:
-            raise TooLarge(f"boards: {BOARDS_MAX} are known, which is the limit")
+            raise TooLarge(f"boards: the limit of {BOARDS_MAX} boards has been reached")
         return Version(0, 1, {})
     if board.retired:
         return Version(board.generation + 1, 1, {})

@@ -110,8 +110,8 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
     needed = (span_ms // TICKS_MS[-1]).bit_length()
     raise OutOfRange(
         "tie_budget",
-        f"score: the range {low}..{high} takes {bits} of 53 bits; the remaining {b} can't tell the"
-        f" times of the window {window.name!r} apart, even in minutes ({needed} bits are needed)",
+        f"score: the range {low}..{high} uses {bits} of 53 bits, leaving {b} to break ties;"
+        f" window {window.name!r} needs {needed} bits at one-minute resolution",
         hint=f"narrow score.min and score.max to +-(2^{EXACT_BITS - needed} - 1), or choose ties"
         " 'shared' or 'member'",
     )

@@ -78,8 +78,8 @@ def decide(
         mine = ring_name(me.ring), me.region
         if fields and (ring or region) and (ring_name(ring), region) != mine:
             return Refuse(
-                f"this Redis is of ring {ring!r}, region {region!r}, and this agent of ring"
-                f" {me.ring!r}, region {me.region!r}: give each region a Redis of its own"
+                f"this Redis belongs to ring {ring!r}, region {region!r}, but the agent is in ring"
+                f" {me.ring!r}, region {me.region!r}; use a separate Redis for each region"
             )
         if ring and ring != me.ring:
             return Rebuild("the ring was split into shards")
@@ -90,15 +90,15 @@ def decide(
         return Rebuild("there is no watermark")
     watermark = watermark_in(live)
     if watermark is None:
-        return Rebuild("the watermark can't be read")
+        return Rebuild("the watermark is corrupt")
     if not lapsed and _is_rival(watermark, me, deposed=deposed):
         return Wait(watermark, rebuilding=False, reason=_holder(watermark, me))
     if watermark.code != CODE_VERSION:
-        return Rebuild(f"filled by code version {watermark.code}, this is {CODE_VERSION}")
+        return Rebuild(f"Redis has format version {watermark.code}; expected {CODE_VERSION}")
     if watermark.claim.agent != me.agent:
-        return TakeOver(watermark, f"the lease of agent {watermark.claim.agent!r} is over")
+        return TakeOver(watermark, f"the lease of agent {watermark.claim.agent!r} has expired")
     if watermark.claim.log != me.log:
-        return TakeOver(watermark, "the watermark is of another log of this agent")
+        return TakeOver(watermark, "the watermark belongs to another log of this agent")
     if watermark.lsn > newest_lsn:
         return TakeOver(
             watermark,
@@ -115,10 +115,7 @@ def _is_rival(watermark: Watermark, me: Claim, *, deposed: bool) -> bool:
 
 def _holder(watermark: Watermark, me: Claim) -> str:
     if watermark.claim.agent == me.agent:
-        return (
-            f"another process projects under the name of this agent, {me.agent!r}:"
-            " stop one of the two"
-        )
+        return f"another process is writing to Redis as agent {me.agent!r}: stop one of the two"
     return f"agent {watermark.claim.agent!r} holds the lease"
 
 

@@ -259,8 +259,8 @@ class Ranks:
         except (RedisError, OSError) as error:
             raise Unavailable(
                 "rank_store_down",
-                "the rank store does not answer",  # operators see why, and its address, in the log
-                hint="writes go on; ranks are back as soon as it is",
+                "Redis is unavailable",  # operators see why, and its address, in the log
+                hint="writes are still accepted; ranks resume when Redis recovers",
             ) from error
         lsn, as_of = self._included(watermark)
         meta = {
@@ -271,11 +271,11 @@ class Ranks:
         if not meta and await self._is_empty(placed):
             return Look(lsn, as_of, placed.encoding, placed.encoding, ())
         if not meta and self._projector.lacks_room((name, window)):
-            raise _rebuilding(f"the rank store has no room for {window!r} of board {name!r}")
+            raise _rebuilding(f"Redis has no memory for window {window!r} of board {name!r}")
         if not fits(meta, placed):
-            raise _rebuilding(f"window {window!r} of board {name!r} is being filled")
+            raise _rebuilding(f"window {window!r} of board {name!r} is being rebuilt")
         if rest[:1] == [0] and await self._projector.is_evicted((name, window), lsn):
-            raise _rebuilding(f"the rank store has lost window {window!r} of board {name!r}")
+            raise _rebuilding(f"Redis has evicted window {window!r} of board {name!r}")
         if AS_OF in meta:
             as_of = as_of_in(meta[AS_OF])
         return Look(lsn, as_of, encoding_in(meta), placed.encoding, rest)
@@ -296,7 +296,7 @@ class Ranks:
                 return answer
             self._client.renewal.demand()
         self._projector.look()
-        raise _rebuilding("the rank store has lost its newest changes")
+        raise _rebuilding("Redis has lost recent updates")
 
     def _is_recent(self, fields: Sequence[bytes | None]) -> bool:
         """Whether a replica with this watermark follows its primary, as far as is known.
@@ -326,15 +326,15 @@ class Ranks:
     def _included(self, fields: Sequence[bytes | None]) -> tuple[int, Mapping[str, int | None]]:
         """The lsn and as_of of a watermark, if ranks under it may be served."""
         if any(field is None for field in fields):
-            raise _rebuilding("the rank store is being filled")
+            raise _rebuilding("ranks are being rebuilt")
         ring, region, _, _, lsn, as_of, _ = (field.decode() for field in fields if field)
         config = self._config
         if (ring, region) != (config.ring.name, config.agent.region):
-            raise _rebuilding(f"the rank store is of ring {ring!r}, region {region!r}")
+            raise _rebuilding(f"Redis belongs to ring {ring!r}, region {region!r}")
         try:
             return int(lsn), {str(name): ms for name, ms in json.loads(as_of).items()}
         except (ValueError, AttributeError):
-            raise _rebuilding("the watermark in the rank store can't be read") from None
+            raise _rebuilding("the watermark in Redis is corrupt") from None
 
 
 def _is_older(fields: Sequence[bytes | None], known: Watermark) -> bool:
@@ -349,7 +349,9 @@ def _is_of_log(fields: Sequence[bytes | None], known: Watermark) -> bool:
 
 def _rebuilding(detail: str) -> Unavailable:
     return Unavailable(
-        "rebuilding", detail, hint="writes go on; try again in a second; GET /v1/ring shows how far"
+        "rebuilding",
+        detail,
+        hint="writes are still accepted; retry shortly, or see GET /v1/ring for progress",
     )
 
 

@@ -214,7 +214,7 @@ class WindowComparer:
     async def _why_not(self) -> tuple[Reason, str]:
         """Why this window can't be compared now, as a code and in words; empty if it can."""
         if self._placed.computed:
-            return Reason.COMPUTED, "it is computed on a timer, and not compared"
+            return Reason.COMPUTED, "periodically computed windows are not compared"
         keys = [
             self._client.keys.watermark,
             self._client.keys.meta(self._board, self._placed.window.id),
@@ -222,14 +222,14 @@ class WindowComparer:
         fields, meta_fields = await self._client.hashes(keys)
         watermark = watermark_in(fields)
         if watermark is None:
-            return Reason.FILLING, "Redis is being filled"
+            return Reason.FILLING, "Redis is being rebuilt"
         if watermark.claim.log != self._log:
             return Reason.ELSEWHERE, f"agent {watermark.claim.agent!r} projects from another log"
         meta = texts(meta_fields)
         if not meta:
-            return Reason.FILLING, "the window is being filled, or it is not open and empty"
+            return Reason.FILLING, "the window is being rebuilt, or is empty and not open"
         if meta.get(TENURE, "") != watermark.tenure or not fits(meta, self._placed):
-            return Reason.FILLING, "the window is being filled"
+            return Reason.FILLING, "the window is being rebuilt"
         return Reason.NONE, ""
 
     async def _compare(
@@ -395,21 +395,21 @@ async def compare_keys(
     if not meta:
         return []
     wrong = [
-        f"{name} in its meta is {meta.get(name)!r}, not {text!r}"
+        f"meta field {name} is {meta.get(name)!r}; expected {text!r}"
         for name, text in expected.items()
         if meta.get(name) != text
     ]
     if not window.placed.computed and AS_OF in meta:
-        wrong.append(f"its meta has a field {AS_OF}")
+        wrong.append(f"unexpected meta field {AS_OF}")
     for key in (window.key, window.meta):
         left_ms = int(await client.command("PTTL", key))
         ttl_ms = window.ttl_ms(windows.clock)
         if left_ms == NO_KEY:
             continue
         if ttl_ms is None and left_ms != NO_EXPIRY:
-            wrong.append(f"{key} expires, and should not")
+            wrong.append(f"{key} has an unexpected TTL")
         elif ttl_ms is not None and left_ms == NO_EXPIRY:
-            wrong.append(f"{key} does not expire")
+            wrong.append(f"{key} has no TTL")
         elif ttl_ms is not None and abs(left_ms - ttl_ms) > EXPIRY_SLACK_MS:
-            wrong.append(f"{key} does not expire when its window ends")
+            wrong.append(f"{key} has a TTL that does not match the window's retention")
     return wrong

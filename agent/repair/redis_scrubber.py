@@ -257,7 +257,7 @@ class RedisScrubber:
 
     async def _written(self, written: asyncio.Event) -> None:
         if not await is_set_within(written, WRITE_S):
-            logger.info("redis_repair_waits", hint="the projector does not write Redis now")
+            logger.info("redis_repair_waits", hint="this agent is not writing to Redis")
 
     async def _compare_keys(self, id_: WindowId) -> None:
         """Compare a window's meta and the expiry of its keys, and repair them."""

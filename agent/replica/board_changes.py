@@ -45,8 +45,8 @@ class BoardChange(Operation):
         if not all(is_possible(row_of((*key, *value, 0, 0))) for key, value in cells):
             raise Conflict(
                 "board_conflict",
-                f"board: {self.board!r} was changed as often as a board can be",
-                hint="define one under another name",
+                f"board: {self.board!r} has reached the maximum number of changes",
+                hint="create a board with a different name",
             )
         for key, value in cells:
             batch.replace(key, value)

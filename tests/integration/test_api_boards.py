@@ -153,7 +153,7 @@ async def test_a_change_of_what_was_seen_is_refused_once_somebody_else_changed_i
     ):
         refused = await api.call(method, path, body, headers=seen)
         assert (refused.status, refused.code) == (409, "board_conflict")
-        assert "generation 0, version 2, by agent 'eu-1'" in refused.body["detail"]
+        assert "generation 0, version 2, written by agent 'eu-1'" in refused.body["detail"]
     assert api.queue.state.lsn == before
     assert (await api.get(where)).body["definition"]["ties"] == "shared"
     anything = {"If-Match": f'"nothing", {(await api.get(where)).headers["Etag"]}'}

@@ -125,5 +125,5 @@ async def test_a_window_that_is_being_filled_is_not_judged(api: Api) -> None:
     board = api.queue.state.catalog.board("gone")
     placed = board.place(board.resolve(None, api.services.board_now_ms()))
     await api.redis.hset("lb:{s0}:gone:all:meta", "generation", "7")
-    with pytest.raises(Unavailable, match="is being filled"):
+    with pytest.raises(Unavailable, match="is being rebuilt"):
         await read_outliers(api.services.ranks, placed, 0, 10)

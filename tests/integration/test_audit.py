@@ -151,7 +151,7 @@ async def _codes_of_an_audit_that_could_not(ring: LocalRing) -> None:
     skips = await Cli(ring["eu"]).call("audit")
     assert skips.exit_code == 0, skips.output  # for cron: nobody has anything to do
     for board in ("hot", "lately"):
-        assert f"skipped: {board}: it is computed on a timer" in skips.output
+        assert f"skipped: {board}: periodically computed" in skips.output
     ring.kill("us")
     code, answer = await audit(ring, "eu")
     assert code == 2

@@ -133,7 +133,7 @@ async def test_nothing_is_told_that_is_on_its_way(agent: Rig) -> None:
 async def test_what_can_not_be_compared_is_skipped(agent: Rig) -> None:
     agent.define("points", rule="sum", ties="shared")
     agent.add("points", {f"p{number:04}": number for number in range(DIFFERENCES_MAX + 50)})
-    assert (await compare(agent, "points")).skipped == "Redis is being filled"
+    assert (await compare(agent, "points")).skipped == "Redis is being rebuilt"
     async with agent.projecting():
         await agent.projected("points")
         other = await WindowComparer(
@@ -148,7 +148,7 @@ async def test_what_can_not_be_compared_is_skipped(agent: Rig) -> None:
         assert found.count == DIFFERENCES_MAX + 49
         assert len(found.differences) == DIFFERENCES_MAX
         await agent.redis.delete(f"{BOARD}:meta")
-        assert (await compare(agent, "points")).skipped.startswith("the window is being filled")
+        assert (await compare(agent, "points")).skipped.startswith("the window is being rebuilt")
 
 
 async def test_members_with_too_few_entries_are_in_neither(agent: Rig) -> None:

@@ -62,7 +62,7 @@ def test_bodies_are_frozen(golden: dict[str, Any]) -> None:
         ({"rule": "distinct", "ties": "first"}, Malformed, "ties"),
         ({"rule": "unique", "ties": "last"}, Malformed, "ties"),
         ({"rule": "trend", "ties": "first"}, Malformed, "ties"),
-        ({"rule": "sum", "windows": []}, Malformed, "windows: 0"),
+        ({"rule": "sum", "windows": []}, Malformed, "windows: .*got 0"),
         (
             {"rule": "sum", "windows": [{"name": f"last:{n}d"} for n in range(1, 10)]},
             Malformed,
@@ -260,7 +260,7 @@ def test_a_window_that_has_begun_and_never_begins_again_can_not_be_added(
 ) -> None:
     old = Definition(rule="sum", windows=(DAY,))
     new = Definition(rule="sum", windows=(DAY, added))
-    with pytest.raises(Conflict, match="has begun") as caught:
+    with pytest.raises(Conflict, match="already started") as caught:
         opening(old, {}, new, "b", now_ms)
     assert "reset" in caught.value.hint
 
@@ -315,7 +315,7 @@ def test_one_window_that_has_no_tick_refuses_the_board() -> None:
 
 def test_a_sliding_window_and_its_days_have_one_zone() -> None:
     berlin = WindowSpec("day", zone="Europe/Berlin")
-    with pytest.raises(Malformed, match=r"windows\[1\].zone: 'last:7d' counts in days of UTC"):
+    with pytest.raises(Malformed, match=r"windows\[1\].zone: 'last:7d' .* UTC"):
         check(Definition(rule="sum", windows=(berlin, WindowSpec("last:7d"))))
     same = WindowSpec("last:7d", zone="Europe/Berlin")
     assert len(check(Definition(rule="sum", windows=(berlin, same))).counted()) == 1
@@ -324,7 +324,7 @@ def test_a_sliding_window_and_its_days_have_one_zone() -> None:
 def test_a_conflict_says_the_zone_or_the_bounds_in_words() -> None:
     old = Definition(rule="sum", windows=(WindowSpec("day", zone="Europe/Berlin"),))
     new = Definition(rule="sum", windows=(WindowSpec("day"),))
-    with pytest.raises(Conflict, match=r"zone: board 'b' has 'Europe/Berlin', and"):
+    with pytest.raises(Conflict, match=r"zone: .*'Europe/Berlin'"):
         changeable(old, new, "b")
 
 
@@ -333,5 +333,5 @@ def test_the_zone_of_a_sliding_window_can_not_be_changed(before: str) -> None:
     """It would begin empty: its days are other ones."""
     old = Definition(rule="sum", windows=(WindowSpec(before),))
     new = Definition(rule="sum", windows=(ALL, WindowSpec("last:7d", zone="Europe/Berlin")))
-    with pytest.raises(Conflict, match=r"windows\[1\].zone: board 'b' has 'UTC'"):
+    with pytest.raises(Conflict, match=r"windows\[1\].zone: .*'UTC'"):
         changeable(old, new, "b")
