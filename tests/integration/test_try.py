@@ -115,7 +115,7 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
 
 def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None:
     with Terminal(tmp_path) as terminal:
-        text = terminal.until("Ctrl-C ends both regions and removes their files.")
+        text = terminal.until("Ctrl-C stops both regions and removes their files.")
         assert max(map(len, text.splitlines())) <= 80
         assert re.search(r"region us.*kill -9 \d+$", text, re.MULTILINE)
         console, commands = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
@@ -141,7 +141,7 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
 def test_what_is_kept_goes_on(tmp_path: Path) -> None:
     kept = tmp_path / "game"
     with Terminal(tmp_path, "--no-browser", "--keep", kept) as terminal:
-        terminal.until("Ctrl-C ends both regions and keeps their files.")
+        terminal.until("Ctrl-C stops both regions and keeps their files.")
         os.write(terminal.keyboard, CTRL_C + CTRL_C)  # an impatient one
         text = terminal.until(f"{kept}/us/agent.toml\n")
         assert terminal.process.wait(WAIT_S) == 0
@@ -170,8 +170,8 @@ async def test_a_region_that_dies_comes_back(monkeypatch: pytest.MonkeyPatch) ->
         watching = group.create_task(small_game._keep_up(ring, "eu", sentences.put_nowait))
         assert ring["eu"].process is not None
         ring["eu"].process.kill()
-        assert "eu has ended" in await sentences.get()
-        assert await sentences.get() == "eu is back"
+        assert "eu exited" in await sentences.get()
+        assert await sentences.get() == "eu has restarted"
         watching.cancel()
 
 

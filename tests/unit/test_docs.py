@@ -25,6 +25,7 @@ from agent.config import Config, parse
 from agent.errors import Indefinite, OutOfRange, Unavailable
 from agent.gossip.incidents import AlarmName
 from agent.ranks import keys
+from agent.ranks.client import ACL_RULES
 from bench.__main__ import GROUPS
 from tests.unit import references
 from tests.unit.documents import ROOT, fences, page, pages, prose, rows, sections, ticked
@@ -219,6 +220,10 @@ def test_variables_and_defaults_match_on_every_page() -> None:
 @pytest.mark.parametrize("name", references.PAGES)
 def test_generated_reference_is_current(name: str) -> None:
     assert page(name).splitlines() == references.render(name).splitlines(), "run: make docs"
+
+
+def test_the_documented_acl_is_the_tested_one() -> None:
+    assert f">PASSWORD {ACL_RULES}\n" in page("docs/operations/deploy.md")
 
 
 def test_an_undescribed_setting_stops_generation() -> None:
