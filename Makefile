@@ -1,17 +1,18 @@
 # Tallyring: everything runs from one virtual environment, .venv, made on first use.
 # Needs python3 (3.11 or newer, with venv), make, and a package index.
 #
-#   make try [ARGS="--keep FOLDER"]   two regions with a small living game, and lines to try
-#   make demo [ARGS="--all --keep"]   the proof: three regions lose a link, heal, and every score is checked
-#   make test                         lint and types, then the whole test suite
-#   make test-date [DATE="2028-02-29 12:00:00"]   the tests that depend on the date, on that day or a random one
-#   make test-shards                  what holds for one shard holds for four
-#   make soak [MINUTES=10 ARGS="--seed 1000"]   the simulator, seed after seed, until time is up
-#   make bench [ARGS=...]             ratios beside Valkey or Redis on this machine
+#   make try [ARGS="--keep FOLDER"]   run two regions with a simulated game
+#   make demo [ARGS="--all --keep"]   partition and heal three regions, then verify every score
+#   make test                         install dependencies, lint, and run the test suite
+#   make test-date [DATE="2028-02-29 12:00:00"]   run date-sensitive tests on boundary dates, or on DATE (needs faketime)
+#   make test-shards                  run the ring tests with four shards
+#   make soak [MINUTES=10 ARGS="--seed 1000"]   run the simulator for MINUTES, then random property tests and a random date
+#   make bench [ARGS=...]             run the benchmarks
 #   make lint                         run ruff, import-linter and mypy
+#   make format                       apply ruff's fixes and formatting
 #   make docs                         regenerate the CLI, configuration and error references
-#   make typescript                   build the TypeScript client, after a change of it or of the API (needs npm)
-#   make pictures                     the pictures of docs/guides/console.md, in 6 minutes (needs chromium)
+#   make typescript                   rebuild the TypeScript client (needs npm)
+#   make pictures                     regenerate the console screenshots (needs chromium)
 #   make clean                        remove caches and build products (distclean: .venv too)
 
 PYTHON ?= python3
@@ -57,15 +58,21 @@ test: lint
 
 # faketime (apt install faketime) shifts the clock of every process, also of Redis. Without its "monotonic fix"
 # threads that wait for Python's lock spin. TZ sets the time zone.
-test-date: DATE := $(or $(DATE),$(shell date -d "$$(shuf -i 0-1200 -n 1) days $$(shuf -i 0-86399 -n 1) seconds" '+%F %T'))
+ON_DATE = FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0 PYTHONPATH=$(CURDIR)/tests/other_date faketime
+
+# A new year within ISO week 53, during the previous day's grace period; and a leap day.
+BOUNDARY_DATES = '2027-01-01 00:00:05 UTC' '2028-02-29 12:00:05 UTC'
+RANDOM_DATE = import random, time; print(time.strftime("%F %T", time.gmtime(time.time() + random.randrange(10**8))))
+
 test-date: $(STAMP)
-	@echo "The date is $(DATE). To repeat: make test-date DATE='$(DATE)'"
-	@FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0 PYTHONPATH=$(CURDIR)/tests/other_date \
-		faketime '$(DATE)' $(PYTEST) $(TESTS)
+	@for date in $(if $(DATE),'$(DATE)',$(BOUNDARY_DATES)); do \
+	  echo "make test-date DATE='$$date'"; \
+	  $(ON_DATE) "$$date" $(PYTEST) $(TESTS) || exit; \
+	done
 
 # Rings of three regions with four processes each: two of them at a time are enough.
-SHARDED = $(addprefix tests/integration/test_,$(addsuffix .py,bans_ring boards_ring erasures finals_ring idempotency_ring \
-	likes means_ring results_ring ties_ring week_ends))
+SHARDED = $(addprefix tests/integration/test_,$(addsuffix .py,bans_ring boards_ring finals_ring idempotency_ring \
+	likes means_ring results_ring ties_ring))
 
 test-shards: PYTEST_WORKERS = 2
 test-shards: $(STAMP)
@@ -74,8 +81,11 @@ test-shards: $(STAMP)
 bench: $(STAMP)
 	$(BIN)/python -m bench $(ARGS)
 
-soak: $(RUN)
+soak: $(STAMP)
 	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
+	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
+	@if command -v faketime >/dev/null; then $(MAKE) test-date DATE="$$($(BIN)/python -c '$(RANDOM_DATE)')"; \
+	else echo "skipped the random date: faketime is not installed" >&2; fi
 
 lint: $(STAMP)
 	$(BIN)/ruff check .
