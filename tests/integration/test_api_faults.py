@@ -67,7 +67,7 @@ async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) ->
             assert answer.headers["Retry-After"] == "1"
             assert "127.0.0.1" not in answer.body["detail"]
         why = await Cli().says("explain", "b", "m", "--url", api.url)
-        assert why.startswith("m on b, all: score 1, rank unknown: the rank store")
+        assert why.startswith("m on b, all: score 1, rank unknown: Redis")
         assert "the score has not reached Redis yet" not in why
         ready = await api.get("/readyz")  # a balancer leaves the region in
         assert (ready.status, ready.body) == (200, {"ready": True, "reasons": []})
@@ -79,7 +79,7 @@ async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) ->
         assert (await api.get("/readyz?for=reads")).code == "malformed"
         assert (await api.get("/healthz")).status == 200
         (alarm,) = (await api.get("/v1/ring")).body["alarms"]
-        assert "can't write its Redis" in alarm
+        assert "cannot write to Redis" in alarm
 
 
 async def test_a_stopping_queue_refuses_definitely(api: Api) -> None:

@@ -227,9 +227,9 @@ async def test_one_caller_has_half_of_all_live_streams(
         refused = await api.get("/v1/boards/cup/live")
         assert (refused.status, refused.code) == (503, "busy")
         assert refused.headers["Retry-After"] == "1"
-        assert "one caller has 2" in refused.body["detail"]
+        assert "per-client limit of 2" in refused.body["detail"]
         api.services.live.streams.take("another", 2)
-        with pytest.raises(Unavailable, match="all callers together have 4"):
+        with pytest.raises(Unavailable, match="agent-wide limit of 4"):
             api.services.live.streams.take("a third")
         api.services.live.streams.give_back("another", 2)
     monkeypatch.setattr(api.services.live.tops, "most", 2)

@@ -49,7 +49,7 @@ async def test_a_copy_is_refused_while_the_original_is_alive(
             await eventually(some)
             await copy_of(ring, "a")
             said = await refused_start(ring, "copy")
-            assert "is called 'a'" in said or "called 'a' is running" in said
+            assert "named 'a' is running" in said
             assert "data_dir" in said or "stop the other one" in said
         assert not done.refused
         for name in "ab":
@@ -148,7 +148,7 @@ async def shown(session: aiohttp.ClientSession, ring: LocalRing, copy: LocalAgen
     assert not original["refuses"]
     status = await Cli(copy).call("ring", "status")
     assert status.exit_code == 1
-    assert "PROBLEM: writes are refused: " in status.output
+    assert "PROBLEM: writes are rejected: " in status.output
     assert "a new incarnation was started" in status.output
     assert await metric(session, copy, 'tallyring_alarm_raised{alarm="fork"}') == 1
 

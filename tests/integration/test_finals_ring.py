@@ -137,7 +137,7 @@ async def _goes_down(regions: Regions) -> None:
         status, answer = await regions.ask("a", "GET", FINAL)
         listed = (await regions.send("a", "GET", path("boards", "b", "windows")))["windows"]
         waiting = [its.get("waits_for") for its in listed if its["window"] == DAY]
-        return status == 404 and "it waits for c" in answer["detail"] and waiting == [["c"]]
+        return status == 404 and "waiting for c" in answer["detail"] and waiting == [["c"]]
 
     await eventually(waits)
 
@@ -154,11 +154,11 @@ async def _overrides(line: Cli) -> None:
     without = ("certify", "b", DAY, "--without", "c", "--reason", "fire")
     shown = await line.says(*without, "--dry-run")
     assert "version 1 would begin: a, b must agree" in shown
-    assert "c is left out: the final has what it wrote up to 20" in shown
+    assert "c is excluded: the final standings include its writes up to 20" in shown
     assert "Nothing was changed." in shown
     assert "1 closed window not certified here yet" in (await line.call("ring", "status")).output
     wrong = await line.call("certify", "b", DAY, "--without", "b", "--dry-run")
-    assert (wrong.exit_code, "does not wait for b" in wrong.output) == (1, True)
+    assert (wrong.exit_code, "not waiting for b" in wrong.output) == (1, True)
     assert (await line.call("certify", "b", DAY)).exit_code == 1
     answer = await line.answers(*without)
     assert (answer["version"], answer["without"]) == (1, ["c"])
@@ -183,8 +183,8 @@ async def test_who_was_left_out_is_taken_in_again() -> None:
         await regions.start("c")
         await regions.set_clock(CLOSED)
         status, answer = await regions.ask("a", "GET", FINAL)
-        assert (status, "it waits for b" in answer["detail"]) == (404, True)
-        assert "version 1 was begun without c;" in answer["detail"]
+        assert (status, "waiting for b" in answer["detail"]) == (404, True)
+        assert "version 1 excludes c;" in answer["detail"]
         assert "version 2 begins: a, b, c must agree" in await line.says("certify", "b", DAY)
         assert (await line.call("certify", "b", DAY)).exit_code == 1
         await line.says("certify", "b", DAY, "--without", "b")

@@ -141,7 +141,7 @@ async def test_a_wrong_secret_and_another_ring_are_refused(tmp_path: Path) -> No
         running(tmp_path, "liar", [a.url], secret=b"not the ring's own secret") as liar,
         running(tmp_path, "guest", [a.url], ring="other") as guest,
     ):
-        for caller, reason in ((liar, "proven"), (guest, "'test'")):
+        for caller, reason in ((liar, "authentication"), (guest, "'test'")):
             await eventually(lambda caller=caller: any(p.failures for p in caller.peers.status()))  # type: ignore[misc]
             await eventually(
                 lambda caller=caller, reason=reason: reason in caller.peers.status()[0].last_error  # type: ignore[misc]

@@ -315,19 +315,19 @@ async def test_commands_name_the_agent_that_serves_a_part_of_the_shards(
         windows = {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
         assert (await scores.ask(us.url, "/v1/boards/cup", windows, "PUT"))[0] == 200
         config = ("status", "--config", ring["eu-2"].config)
-        assert "no agent answers" not in (await Cli().call(*config)).output
+        assert "cannot connect" not in (await Cli().call(*config)).output
         for name in ("eu-1", "eu-2"):
             await said("ring", "status", part=name)
 
         ring.kill("eu-2")
         said_of_zoe = await cli.fails("erase", "zoe", "--wait", 0.5)
-        assert re.search("eu-2.* not confirmed it", said_of_zoe), "nor may others have, by then"
+        assert re.search("not yet confirmed by .*eu-2", said_of_zoe), "nor may others have, by then"
         await waits_for_eu(20)
         certify = ("certify", "cup", "day:2026-11-20", "--reason", "down")
-        assert "neither an agent" in await cli.fails(*certify, "--without", "eu-3")
+        assert "not a known agent" in await cli.fails(*certify, "--without", "eu-3")
         assert "eu-2" in await cli.says(*certify, "--without", "eu-2", "--dry-run")
         await cli.says(*certify, "--without", "eu-2")
-        assert "it waits for eu-1" in await cli.fails(*certify, "--without", "eu-2")
+        assert "waiting for eu-1" in await cli.fails(*certify, "--without", "eu-2")
 
         ring.kill("eu-1")
         await waits_for_eu(22)

@@ -157,7 +157,7 @@ async def test_leaving_waits_for_who_is_away_and_goes_on_after_a_restart(
         assert await asyncio.to_thread(process.wait, EXIT_S) == 0
         ring["a"].process = None
         await eventually(partial(scores, session, ring["b"]), equals={"m": 5})
-        assert "only agent" in await Cli(ring["b"]).fails("ring", "leave", "--dry-run")
+        assert "only remaining agent" in await Cli(ring["b"]).fails("ring", "leave", "--dry-run")
 
 
 async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns(
@@ -170,8 +170,8 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
             await add(session, ring[name], "m", 10**number)
         await show(session, ring, {"m": 111})
         await all_met(session, ring)
-        assert "heard from" in await Cli(ring["a"]).fails("ring", "remove", "b")
-        assert "does not remove itself" in await Cli(ring["a"]).fails("ring", "remove", "a")
+        assert "was reachable" in await Cli(ring["a"]).fails("ring", "remove", "b")
+        assert "cannot remove itself" in await Cli(ring["a"]).fails("ring", "remove", "a")
         assert "no agent" in await Cli(ring["a"]).fails("ring", "remove", "nobody")
         stay = [ring["a"], ring["c"]]
         async with never_dips(session, stay) as seen:
@@ -179,8 +179,8 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
             await add(session, ring["b"], "m", 5_000)
             await add(session, ring["b"], "lonely", 1)
             dry = await Cli(ring["a"]).says("ring", "remove", "b", "--force", "--dry-run")
-            assert "still counts in every region" in dry
-            assert "last heard from" in dry
+            assert "still count in every region" in dry
+            assert "last reached" in dry
             assert "Nothing was changed" in dry
             member = await member_of(session, ring["a"], "b")
             assert member is not None
@@ -206,7 +206,7 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
             assert "removed" in status.output
             assert await metric(session, ring["b"], 'tallyring_alarm_raised{alarm="removed"}') == 1
             await ring.stop("b")
-            assert "reseed it" in await refused_start(ring, "b")
+            assert "reseed" in await refused_start(ring, "b")
             for agent in stay:
                 with Redis.from_url(agent.redis_url) as server:
                     await asyncio.to_thread(server.flushall)
@@ -243,7 +243,7 @@ async def test_a_removal_waits_for_every_active_member(session: aiohttp.ClientSe
         assert (shown["status"], shown["unconfirmed"]) == ("removed", ["c"])
         ring.resume("c")
         again = await Cli(ring["a"]).says("ring", "remove", "b")
-        assert again.startswith("b was removed already\nb is removed"), again
+        assert again.startswith("b was already removed\nb is removed"), again
         done = await Cli(ring["a"]).answers("ring", "remove", "b")
         assert (done["status"], done["waits_for"]) == ("removed", [])
         assert "removed" in await refused_start(ring, "b")
@@ -257,10 +257,10 @@ async def test_an_agent_is_readdressed(session: aiohttp.ClientSession) -> None:
         taken = await Cli(ring["a"]).fails("ring", "readdress", "b", ring["a"].advertise)
         assert "is the URL of agent 'a'" in taken
         foreign = await Cli(ring["a"]).fails("ring", "readdress", "b", ring["a"].url)
-        assert "agent 'a' answers" in foreign
+        assert "agent 'a' responds" in foreign
         assert "not an http" in await Cli(ring["a"]).fails("ring", "readdress", "b", "nowhere")
         dry = await Cli(ring["a"]).says("ring", "readdress", "b", direct, "--dry-run")
-        assert "agent 'b' answers" in dry
+        assert "agent 'b' responds" in dry
         assert "every active agent knows" in await Cli(ring["a"]).says(
             "ring", "readdress", "b", direct
         )

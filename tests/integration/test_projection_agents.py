@@ -202,6 +202,7 @@ async def test_a_long_read_does_not_lose_the_lease(
         rig(tmp_path / "b", server.url, lease_s=0.5, agent="eu-2") as second,
     ):
         scores = first.fill(20)
+        second.pull(first)
         async with first.projecting():
             await first.projected("points")
             async with second.projecting():

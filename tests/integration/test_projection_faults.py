@@ -274,12 +274,12 @@ class LostByPeer(ConnectionError):
     [
         ("OOM command not allowed when used memory > 'maxmemory'.", "raise it"),
         ("READONLY You can't write against a read only replica.", "promote it"),
-        ("LOADING Redis is loading the dataset in memory", "nothing to do"),
-        ("NOAUTH Authentication required.", "give the user and password"),
-        ("NOPERM this user has no permissions", "let this user run"),
+        ("LOADING Redis is loading the dataset in memory", "ranks resume"),
+        ("NOAUTH Authentication required.", "password in redis.url"),
+        ("NOPERM this user has no permissions", "+evalsha"),
         ("NOREPLICAS Not enough good replicas to write.", "min-replicas"),
-        ("MISCONF Redis is configured to save RDB snapshots", "save to its disk"),
-        ("MASTERDOWN Link with MASTER is down", "repair the link"),
+        ("MISCONF Redis is configured to save RDB snapshots", "check its log"),
+        ("MASTERDOWN Link with MASTER is down", "restore replication"),
         ("CLUSTERDOWN The cluster is down", "has lost a primary"),
         ("MOVED 3999 127.0.0.1:6381", "redis+cluster://"),
         ("CROSSSLOT Keys in request don't hash to the same slot", "redis+cluster://"),
@@ -292,7 +292,7 @@ def test_every_refusal_has_a_hint(answer: str, hint: str) -> None:
 
 
 def test_a_failed_connection_has_a_hint() -> None:
-    assert "can be reached" in explain(ConnectionRefusedError("refused"))
+    assert "reachable" in explain(ConnectionRefusedError("refused"))
     assert explain(TimeoutError()).startswith("TimeoutError: timed out (check that")
     assert explain(LostByPeer()).startswith("LostByPeer (check that")
 

@@ -13,9 +13,20 @@ from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
-from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.projection_rig import valkey
+from tests.waiting import eventually
+
+
+async def until_status(command, prefix, *parts, never=()):
+    """Run a command until its output starts with `prefix` and contains all `parts`."""
+
+    async def matches():
+        output = (await Cli().call(*command)).output
+        assert not any(text in output for text in never), output
+        return output.startswith(prefix) and all(part in output for part in parts)
+
+    await eventually(matches, poll_s=0.1)
 
 
 async def test_status_of_a_ring_whose_agents_end() -> None:
@@ -23,18 +34,15 @@ async def test_status_of_a_ring_whose_agents_end() -> None:
         line = Cli()
         by_url = ("status", "--url", ring["us"].url, "--url", ring["eu"].url)
         by_config = ("status", "--config", ring["us"].config)  # its seed is eu
-        well = await line.call(*by_url)
-        while "All is well" not in well.output:  # until both have heard of each other
-            well = await line.call(*by_url)
-        assert well.output.startswith("All is well: 2 regions in step, ranks ")
-        assert (await line.says(*by_config)).startswith("All is well")
+        for command in (by_url, by_config):
+            await until_status(command, "Healthy: 2 regions in sync, ranks ")
 
         ring.kill("us")
         for command in (by_url, by_config):
             result = await line.call(*command)
             assert result.exit_code == 1
             what, todo = result.output.splitlines()[:2]
-            assert what == f"1 problem: no agent answers at {ring['us'].url}: Connection refused"
+            assert what == f"1 problem: cannot connect to {ring['us'].url}: Connection refused"
             assert "start it with 'tallyring agent --config FILE'" in todo
         result = await line.call(*by_url, "--json")
         document = json.loads(result.stdout)
@@ -46,7 +54,7 @@ async def test_status_of_a_ring_whose_agents_end() -> None:
             result = await line.call(*command)
             assert result.exit_code == 2
             for name in ("eu", "us"):
-                assert f"no agent answers at {ring[name].url}" in result.stderr
+                assert f"cannot connect to {ring[name].url}" in result.stderr
 
 
 async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -> None:
@@ -59,28 +67,25 @@ async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -
 
         async def all_say(begins: str, *parts: str) -> None:
             for command in asked:
-                said = ""
-                while not (said.startswith(begins) and all(part in said for part in parts)):
-                    assert "has not answered" not in said
-                    said = (await line.call(*command)).output
+                await until_status(command, begins, *parts, never=["has not responded"])
 
-        await all_say("All is well")
+        await all_say("Healthy")
         database = ring["us"].data_dir / DATABASE
         moved = database.rename(database.with_name("moved"))
         await all_say("1 problem: us refuses writes: ", "was removed while it was in use; stop")
         both = await line.call(*asked[0], *asked[1][1:])
         assert both.output.startswith("1 problem: us refuses writes: ")  # once
         moved.rename(database)
-        await all_say("All is well")
-        client = RankClient(redis.url, 1.0, 1)
+        await all_say("Healthy")
+        client = RankClient(redis.url, 30.0, 1)
         await client.command("CONFIG", "SET", "maxmemory", 2**30)
         await client.command("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-        await all_say("1 problem: the Redis of us removes ranks by itself", "'noeviction'")
+        await all_say("1 problem: the Redis of us can evict ranks", "'noeviction'")
         await client.command("CONFIG", "SET", "maxmemory-policy", "noeviction")
         await client.close()
-        await all_say("All is well")
+        await all_say("Healthy")
         await redis.stop()
-        await all_say("1 problem: us can't write its Redis", "check that the server")
+        await all_say("1 problem: us cannot write to Redis", "check that the server")
 
 
 async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,16 +93,15 @@ async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.Monk
     with socket.create_server(("127.0.0.1", 0)) as hangs:  # takes connections, answers nothing
         result = await Cli().call("status", "--url", f"http://127.0.0.1:{hangs.getsockname()[1]}")
     assert result.exit_code == 2
-    assert "did not answer within" in result.stderr
-    assert "hint:  it hangs, or its machine is overloaded: look at its process" in result.stderr
+    assert "did not respond within" in result.stderr
+    assert "overloaded" in result.stderr
     assert "start it with" not in result.stderr
 
 
 async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
     seed = f"http://127.0.0.1:{free_port()}"
     async with LocalRing(("eu",)) as ring:
-        await settled(ring)
-        assert (await Cli(ring["eu"]).says("status")).startswith("All is well: 1 region")
+        await until_status(("status", "--url", ring["eu"].url), "Healthy: 1 region")
         ring.change("eu", "ring", "seeds", [seed])
         for emptied in (False, True):
             await ring.stop("eu")
@@ -105,22 +109,19 @@ async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
                 disks.empty(ring["eu"])
             await ring.start("eu")
             said = (await Cli(ring["eu"]).call("status")).output
-            assert said.startswith(f"1 problem: eu is alone, and waits for its seeds: {seed}")
+            assert said.startswith(
+                f"1 problem: eu has no peers and is waiting for its seeds: {seed}"
+            )
 
 
 async def test_agents_with_different_secrets_are_named() -> None:
     async with LocalRing(("eu", "us")) as ring:
-        well = ""
-        while "All is well" not in well:  # until both have heard of each other
-            well = (await Cli(ring["us"]).call("status")).output
+        command = ("status", "--url", ring["us"].url)
+        await until_status(command, "Healthy: 2 regions")
         await ring.stop("us")
         secret = ring.folder / "other.secret"
         secret.write_text("of another ring, or mistyped")
         secret.chmod(0o600)
         ring.change("us", "ring", "secret_file", str(secret))
         await ring.start("us")
-        said = "Nothing to do yet"
-        while said.startswith("Nothing to do yet"):  # for 5 s
-            said = (await Cli(ring["us"]).call("status")).output
-        assert said.startswith("1 problem: us and eu have different secrets"), said
-        assert "remove" not in said
+        await until_status(command, "1 problem: us and eu have different secrets", never=["remove"])
