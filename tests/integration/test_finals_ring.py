@@ -86,7 +86,7 @@ async def test_three_regions_certify_one_final_and_sign_alike(tmp_path: Path) ->
 
         key = (await regions.send("a", "GET", "/v1/ring/keys"))["keys"][0]["public_key"]
         _verifies(file, key)
-        assert "no change after its final" in await line.says("final", "late", "b", DAY)
+        assert "no changes since" in await line.says("final", "late", "b", DAY)
         none = await line.call("final", "b", "day:2026-12-01")
         assert (none.exit_code, "is open" in none.stderr) == (1, True)
 
@@ -111,17 +111,17 @@ def _verifies(file: Path, key: str) -> None:
     assert (code, json.loads(said)["public_key"]) == (0, key)
     assert "signed with the key" in answer()[1]
     code, said = answer("--key", "00" * 32)
-    assert (code, "not with the one of --key" in said) == (1, True)
+    assert (code, "does not match --key" in said) == (1, True)
     code, said = answer("--key", "abc")
     assert (code, "64 hexadecimal digits" in said) == (1, True)
     content = file.read_bytes()
     file.write_bytes(content[: content.rindex(b'{"rows"')])
-    assert "it ends early: the signature is not there" in answer()[1]
+    assert "signature is missing" in answer()[1]
     file.write_bytes(content[: content.index(b'"row":2')])
-    assert "it ends early, in line 4 of 6" in answer()[1]
+    assert "truncated at line 4 of 6" in answer()[1]
     file.write_bytes(content.replace(b'"score":3', b'"score":4'))
     code, said = answer("--key", key)
-    assert (code, "line 5 is not as it was signed" in said) == (1, True)
+    assert (code, "line 5 does not match" in said) == (1, True)
     file.write_bytes(content)
 
 
@@ -235,12 +235,12 @@ async def test_an_operator_goes_on_without_a_region_that_comes_back_later(tmp_pa
         assert {tuple(rows_of(its)) for its in finals.values()} == {((1, "cy", 105), (2, "ann", 7))}
         assert finals["c"]["history"][0]["hash"] == hash_
         shown = await line.says("final", "b", DAY)
-        assert f"before it was version 1: {hash_}" in shown
+        assert f"previous: version 1: {hash_}" in shown
         assert "revised: agreed by a, b, c" in shown
-        assert "in force is version 2" in await line.says("final", "b", DAY, "--version", "1")
+        assert "current: version 2" in await line.says("final", "b", DAY, "--version", "1")
 
         stale = await Cli(regions.ring["c"]).call("final", "b", DAY, "--output", str(file))
-        assert (stale.exit_code, "another final than the present one" in stale.stderr) == (1, True)
+        assert (stale.exit_code, "does not match the current" in stale.stderr) == (1, True)
         assert verify(file).header.version == 1, "it is as it was"
         again = await line.says("final", "b", DAY, "--version", "1", "--output", str(file))
         assert "version 1 (override)" in again

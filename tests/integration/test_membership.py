@@ -56,7 +56,7 @@ async def test_an_agent_joins_while_a_member_is_down(session: aiohttp.ClientSess
 
         async def said_down() -> bool:
             said = await Cli().says("ring", *line, "--dry-run")
-            return "b can't be reached" in said and "waits for it or its removal" in said
+            return "b is unreachable" in said and "recovers or is removed" in said
 
         await eventually(said_down)
         assert not new.config.exists()
@@ -64,10 +64,10 @@ async def test_an_agent_joins_while_a_member_is_down(session: aiohttp.ClientSess
         wrong = ring.folder / "wrong.secret"
         wrong.write_text("not the secret of this ring")
         other = [str(wrong) if each.endswith("ring.secret") else each for each in line]
-        assert "the ring's own secret file" in await Cli().fails("ring", *other)
+        assert "--secret-file" in await Cli().fails("ring", *other)
         assert f"agent --config {new.config}" in await Cli().says("ring", *line)
         assert new.config.stat().st_uid == owner, "the agent's user can read it"
-        assert "exists already" in await Cli().fails("ring", *line)
+        assert "already exists" in await Cli().fails("ring", *line)
         await ring.start("c")
         await serves(session, new, "b")
         await add(session, new, "m", 100)
@@ -135,7 +135,7 @@ async def test_leaving_waits_for_who_is_away_and_goes_on_after_a_restart(
         await add(session, ring["a"], "m", 5)
         late = await Cli(ring["a"]).call("ring", "leave", "--wait", "0")
         assert late.exit_code == 1
-        assert "waits for b" in late.stderr
+        assert "waiting for b" in late.stderr
         status, problem = await answer(session, ring["a"], "POST", "/v1/counters/x", {"by": 1})
         assert (status, problem["code"], problem["definite"]) == (409, "leaving", True)
         assert await metric(session, ring["a"], "tallyring_leaving_waits") == 1
@@ -185,7 +185,7 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
             member = await member_of(session, ring["a"], "b")
             assert member is not None
             assert member["status"] == "active"
-            assert "every active agent knows" in await Cli(ring["a"]).says(
+            assert "agents have confirmed" in await Cli(ring["a"]).says(
                 "ring", "remove", "b", "--force"
             )
             await eventually(lambda: ring.refused[1] > 0)
@@ -237,13 +237,13 @@ async def test_a_removal_waits_for_every_active_member(session: aiohttp.ClientSe
         ring.pause("c")
         late = await Cli(ring["a"]).call("ring", "remove", "b", "--force", "--wait", "0.5")
         assert late.exit_code == 1
-        assert "c has not confirmed it" in late.stderr
+        assert "not yet confirmed by c" in late.stderr
         shown = await member_of(session, ring["a"], "b")
         assert shown is not None
         assert (shown["status"], shown["unconfirmed"]) == ("removed", ["c"])
         ring.resume("c")
         again = await Cli(ring["a"]).says("ring", "remove", "b")
-        assert again.startswith("b was already removed\nb is removed"), again
+        assert again.startswith("b was already removed\nb was removed"), again
         done = await Cli(ring["a"]).answers("ring", "remove", "b")
         assert (done["status"], done["waits_for"]) == ("removed", [])
         assert "removed" in await refused_start(ring, "b")
@@ -261,7 +261,7 @@ async def test_an_agent_is_readdressed(session: aiohttp.ClientSession) -> None:
         assert "not an http" in await Cli(ring["a"]).fails("ring", "readdress", "b", "nowhere")
         dry = await Cli(ring["a"]).says("ring", "readdress", "b", direct, "--dry-run")
         assert "agent 'b' responds" in dry
-        assert "every active agent knows" in await Cli(ring["a"]).says(
+        assert "agents have confirmed" in await Cli(ring["a"]).says(
             "ring", "readdress", "b", direct
         )
         assert "nothing changes" in await Cli(ring["a"]).says("ring", "readdress", "b", direct)
@@ -327,7 +327,7 @@ async def test_the_secret_is_rotated_under_writes_with_one_member_down(
                     assert "not" in result.stderr
                     assert len(read_secrets(machine(ring, name))) == 2
                     return False
-                assert "c can't be asked: give it the new file" in result.output
+                assert "c is unreachable: install" in result.output
                 return True
 
             for each in "ab":
@@ -368,7 +368,7 @@ async def test_a_secret_is_not_dropped_while_a_member_needs_it(
         await ring.stop("a")
         await ring.start("a")
         line = ("rotate-secret", "--secret-file", str(file), "--step")
-        assert "begin with --step add" in await Cli(ring["a"]).fails("ring", *line, "switch")
+        assert "--step add first" in await Cli(ring["a"]).fails("ring", *line, "switch")
         for _ in range(2):  # a step that is given again changes nothing
             await Cli(ring["a"]).says("ring", *line, "add")
         new = read_secrets(file)[-1]
@@ -381,5 +381,5 @@ async def test_a_secret_is_not_dropped_while_a_member_needs_it(
 
         await eventually(read_again)
         await all_met(session, ring)
-        assert "b: has not proven itself" in await Cli(ring["a"]).fails("ring", *line, "drop")
+        assert "b: has not authenticated" in await Cli(ring["a"]).fails("ring", *line, "drop")
         assert len(read_secrets(file)) == 2

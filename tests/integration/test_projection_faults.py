@@ -177,6 +177,7 @@ async def test_a_running_agent_keeps_its_identity_marker(agent: Rig, tmp_path: P
         await eventually(written)
         url = agent.config.redis.url
         async with rig(tmp_path / "eu-2", url, agent="eu-2") as waiting, waiting.projecting():
+            waiting.pull(agent)
 
             async def too() -> bool:
                 found = await read_identity_marker(agent.client, "eu-2")

@@ -72,9 +72,9 @@ async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -
         await all_say("Healthy")
         database = ring["us"].data_dir / DATABASE
         moved = database.rename(database.with_name("moved"))
-        await all_say("1 problem: us refuses writes: ", "was removed while it was in use; stop")
+        await all_say("1 problem: us rejects writes: ", "was removed")
         both = await line.call(*asked[0], *asked[1][1:])
-        assert both.output.startswith("1 problem: us refuses writes: ")  # once
+        assert both.output.startswith("1 problem: us rejects writes: ")  # once
         moved.rename(database)
         await all_say("Healthy")
         client = RankClient(redis.url, 30.0, 1)
