@@ -25,10 +25,8 @@ import uvloop
 from aiohttp import web
 
 from agent.api.history import take_samples
-from agent.api.merged_ranks import MergedRanks
 from agent.api.server import AgentServer
 from agent.api.services import Services
-from agent.api.shard_client import Shards
 from agent.config import Config
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, Indefinite, Refused, StoreError, Unavailable, first_error
@@ -47,6 +45,8 @@ from agent.projection.projector import Projector
 from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
+from agent.region.merged_ranks import MergedRanks
+from agent.region.shard_client import Shards
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges

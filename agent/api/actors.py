@@ -12,7 +12,6 @@ from msgspec import UNSET
 
 from agent.api.answers import WindowAnswer, about
 from agent.api.call import Call
-from agent.api.consistency import AsOf
 from agent.api.http.route import Query, Route
 from agent.api.paging import PageCell, find_cells, read_page
 from agent.api.queries import (
@@ -33,6 +32,7 @@ from agent.crdt import flag
 from agent.crdt.slot import Kind
 from agent.entry import Entry, name_bytes
 from agent.errors import Malformed
+from agent.region.consistency import AsOf
 from agent.store.snapshot import SqliteSnapshot
 
 _ACTOR = "/v1/boards/{board}/actors/{member}/{actor}"

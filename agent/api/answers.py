@@ -1,4 +1,4 @@
-"""Answer types that several resources share, and counts in short form."""
+"""Answer types that several resources share."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.api.consistency import AsOf, Freshness
 from agent.boards.catalog import BoardWindow
 from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339
+from agent.region.consistency import AsOf, Freshness
 
 Answer = TypeVar("Answer", bound=msgspec.Struct)
 
@@ -76,21 +76,3 @@ def answer_from(kind: type[Answer], status: object, /, **others: Any) -> Answer:
     }
     given = {name: value for name, value in (same | others).items() if value is not UNSET}
     return msgspec.convert(given, kind, from_attributes=True)
-
-
-_UNITS = ((10**12, "T"), (10**9, "B"), (10**6, "M"), (10**3, "K"))
-
-
-def rounded(number: int) -> str:
-    """Format a count in short: 999, 1.2K, 12K, 123K, 1.2M.
-
-    Below ten units with one digit behind the point, unless that is 0. Cut, never rounded up: a post
-    has a million likes when it has them.
-    """
-    sign, size = ("-", -number) if number < 0 else ("", number)
-    for unit, letter in _UNITS:
-        if size >= unit:
-            tenths = size * 10 // unit
-            digit = tenths % 10 if tenths < 100 else 0
-            return f"{sign}{tenths // 10}{f'.{digit}' if digit else ''}{letter}"
-    return f"{sign}{size}"

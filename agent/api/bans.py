@@ -18,7 +18,6 @@ from agent.api.http.route import Query, Route
 from agent.api.paging import check_open
 from agent.api.queries import AFTER_OR_CURSOR, CLOSED_CODES, DRY_RUN, LIMIT, NAME_CURSOR
 from agent.api.services import Services
-from agent.api.shard_client import ShardCall
 from agent.api.waiting import wait_stored
 from agent.boards.bans import EVERYWHERE, Ban, ban_of, history_of
 from agent.boards.erasures import KEY_BYTES
@@ -28,6 +27,7 @@ from agent.crdt.space import BANS_SPACE, decode_space, is_own
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, NotFound, OutOfRange, Refused, TooLarge
 from agent.limits import HISTORY_BANS_MAX, TIME_MS_MAX
+from agent.region.shard_client import ShardCall
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.replica.state import State
 from agent.store.commit_queue import Receipt

@@ -26,7 +26,6 @@ from agent.api.queries import (
 )
 from agent.api.score_limits import check_scores_fit
 from agent.api.services import Services
-from agent.api.shard_client import ShardCall
 from agent.api.waiting import wait_stored
 from agent.boards import definition as definitions
 from agent.boards.catalog import Board, Catalog
@@ -42,6 +41,7 @@ from agent.crdt.cell import Row
 from agent.crdt.space import BOARD_NAME
 from agent.entry import name_bytes, rfc3339
 from agent.errors import Malformed, NotFound
+from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
 from agent.replica.state import WorkingSet
 from agent.replica.write_batch import WriteBatch

@@ -10,18 +10,19 @@ import msgspec
 
 from agent.api.answers import RankedEntry, WindowAnswer, about
 from agent.api.call import Call
-from agent.api.consistency import freshness_of
 from agent.api.http.problem import problem_of
 from agent.api.http.route import Route
-from agent.api.overload import Reads
 from agent.api.queries import AFTER, MAX_LAG, RANK_CODES, WINDOW
 from agent.api.ranks import completed, member_answer, member_answers, page_answer
-from agent.api.waiting import deadline, placed_after, wait_stored
+from agent.api.waiting import placed_after, wait_stored
 from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Numbers, Whole, name_bytes
 from agent.errors import Refused
 from agent.limits import AMONG_BYTES_MAX, NEIGHBORS_MAX
 from agent.ranks.reads import AMONG_MAX
+from agent.region.consistency import freshness_of
+from agent.region.overload import Reads
+from agent.region.waiting import deadline
 
 READS_MAX = 100
 TOP_MAX = 100  # members of one page

@@ -10,19 +10,20 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.api.call import Call
-from agent.api.consistency import AsOf
 from agent.api.http.bodies import Decoder
 from agent.api.http.problem import EntryProblem
 from agent.api.http.route import Route
 from agent.api.queries import ACK, ACK_CODES, AFTER, KEY_CODES, MAX_LAG, PARTIAL
 from agent.api.waiting import wait_stored
-from agent.api.writing import KEY_HEADERS, Counted, problems_of, submit, submit_one, take_header_key
+from agent.api.writing import KEY_HEADERS, problems_of, submit, submit_one, take_header_key
 from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Group
 from agent.crdt.total import saturated
 from agent.entry import Amount, Entry, KeyText, Name, Time, name_bytes
 from agent.errors import EntryError, Malformed, Refused
 from agent.limits import BATCH_BYTES_MAX, BATCH_ENTRIES_MAX
+from agent.region.consistency import AsOf
+from agent.region.writing import Counted
 
 
 class CounterAnswer(msgspec.Struct):

@@ -14,28 +14,20 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.api.call import Call
-from agent.api.consistency import AsOf
 from agent.api.http.bodies import Decoder, path_of, refuse
 from agent.api.http.problem import EntryProblem
 from agent.api.http.route import Query, Route
 from agent.api.queries import ACK, ACK_CODES, KEY_CODES, PARTIAL
 from agent.api.ranks import ranks_of
-from agent.api.services import window_of
-from agent.api.writing import (
-    DATA_DECODERS,
-    KEY_HEADERS,
-    Counted,
-    EntryAnswer,
-    problems_of,
-    submit,
-    submit_one,
-    take_header_key,
-)
+from agent.api.writing import KEY_HEADERS, problems_of, submit, submit_one, take_header_key
 from agent.boards.rules.base import Group, errors_of
 from agent.crdt.body import undecoded
 from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused, TooLarge
 from agent.limits import BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, DATA_TOTAL_BYTES_MAX
+from agent.region.consistency import AsOf
+from agent.region.region import window_of
+from agent.region.writing import DATA_DECODERS, Counted, EntryAnswer
 
 RANK_WINDOW = Query(
     "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."

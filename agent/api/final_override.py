@@ -20,7 +20,6 @@ from agent.api.final_lookup import LACKS, RequestedFinal, find_final, window_sta
 from agent.api.http.route import Route
 from agent.api.queries import CLOSED_CODES, DRY_RUN
 from agent.api.services import Services
-from agent.api.shard_client import ShardCall
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.finals import certifiable, override_body
 from agent.crdt.slot import Kind
@@ -28,6 +27,7 @@ from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
+from agent.region.shard_client import ShardCall
 from agent.replica.final_marks import OverrideFinal
 
 WITHOUT_MAX = 64

@@ -11,12 +11,12 @@ from __future__ import annotations
 from itertools import islice
 from typing import get_args
 
-from agent.api.overload import Reads
 from agent.api.services import Services
 from agent.boards.due_marks import closed_early
 from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
+from agent.region.overload import Reads
 from agent.store.private import exposed
 
 EARLY_SHOWN = 5  # boards that an alarm names

@@ -12,11 +12,11 @@ from typing import NamedTuple, NoReturn
 import msgspec
 
 from agent.api.call import Call
-from agent.api.counts import SAMPLE_S, Counts, Sample, answered_within_ms
 from agent.api.http.route import Route
 from agent.api.services import Services
 from agent.background_loop import BackgroundLoop
 from agent.entry import rfc3339
+from agent.region.counts import SAMPLE_S, Counts, Sample, answered_within_ms
 
 PROCESS_PAGES = Path("/proc/self/statm")  # Linux only
 

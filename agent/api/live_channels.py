@@ -16,11 +16,11 @@ from aiohttp import web
 from agent.api.http.bodies import JSON, encode
 from agent.api.http.problem import problem_of
 from agent.api.http.shares import Shares
-from agent.api.overload import Overload, Reads
 from agent.background_loop import is_set_within
 from agent.errors import Refused, StoreError, TallyringError, Unavailable
 from agent.limits import LISTENERS_MAX, LIVE_BOARDS_MAX
 from agent.projection.projector import Projector
+from agent.region.overload import Overload, Reads
 
 READ_EVERY_S = 0.2  # between two reads of a top that changes all the time
 READ_UNDER_LOAD_EVERY_S = 5.0

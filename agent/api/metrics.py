@@ -15,11 +15,11 @@ from typing import Any, NamedTuple, TypeAlias
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from agent.api.counts import DURATION_BOUNDS_S, Counts
 from agent.api.health import raised
 from agent.api.services import Services
 from agent.crdt.member_status import Status
 from agent.projection.status import Phase
+from agent.region.counts import DURATION_BOUNDS_S, Counts
 
 PEER_STATES = ("ok", "suspect", "down")
 BUILD = (version("tallyring"), platform.python_version(), sqlite3.sqlite_version)

@@ -6,14 +6,14 @@ import msgspec
 
 from agent.api.answers import WindowAnswer, about, time_text
 from agent.api.call import Call
-from agent.api.consistency import freshness_of
 from agent.api.http.route import Route
-from agent.api.merged_ranks import MergedRanks
-from agent.api.overload import Reads
 from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
 from agent.api.waiting import placed_after
 from agent.ranks.outliers import MEMBERS_MIN, Fence, read_outliers
 from agent.ranks.reads import Ranked
+from agent.region.consistency import freshness_of
+from agent.region.merged_ranks import MergedRanks
+from agent.region.overload import Reads
 
 RULE = "tukey far out"
 

@@ -15,9 +15,9 @@ from aiohttp import web
 from cachetools import LRUCache
 
 from agent.api.answers import PageAnswer
-from agent.api.consistency import freshness_of, lag_ms_of
 from agent.api.http.bodies import JSON, encode, not_modified
-from agent.api.overload import Overload, Reads
+from agent.region.consistency import freshness_of, lag_ms_of
+from agent.region.overload import Overload, Reads
 from agent.replica.state import State
 
 KEPT_MS, KEPT_UNDER_LOAD_MS = 1_000, 10_000

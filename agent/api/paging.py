@@ -16,7 +16,6 @@ from typing import Annotated, NamedTuple, TypeAlias
 import msgspec
 
 from agent.api.call import Call
-from agent.api.consistency import Freshness
 from agent.api.waiting import wait_stored
 from agent.boards.catalog import Board, BoardWindow
 from agent.crdt.cell import Value
@@ -25,6 +24,7 @@ from agent.entry import name_bytes
 from agent.errors import Malformed, MemberErased
 from agent.limits import MEMBER_BYTES_MAX
 from agent.ranks.reads import Cursor, Ranked
+from agent.region.consistency import Freshness
 from agent.replica.state import State
 from agent.store.snapshot import SqliteSnapshot
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from agent.api.consistency import is_position
 from agent.api.http.route import Query
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
+from agent.region.consistency import is_position
 
 WINDOW = Query(
     "window",

@@ -13,18 +13,16 @@ from typing import Any
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from agent.api.answers import PageAnswer, RankedEntry, WindowAnswer, about, rounded
+from agent.api.answers import PageAnswer, RankedEntry, WindowAnswer, about
 from agent.api.call import Call
-from agent.api.consistency import Freshness, freshness_of
 from agent.api.http.bodies import JSON, answer_media, not_modified
 from agent.api.http.problem import PreviousRank
 from agent.api.http.route import Query, Route
-from agent.api.overload import Reads
 from agent.api.page_cache import PAGE_ENTRIES_MAX, tag_of
 from agent.api.paging import cursor_text, parse_cursor
 from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
-from agent.api.services import Services, is_gone
-from agent.api.waiting import placed_after, shown_after
+from agent.api.services import Services
+from agent.api.waiting import placed_after
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.crdt import body
@@ -33,6 +31,11 @@ from agent.entry import name_bytes, rfc3339
 from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import Ranked, View
+from agent.region.abbreviation import rounded
+from agent.region.consistency import Freshness, freshness_of
+from agent.region.overload import Reads
+from agent.region.region import is_gone
+from agent.region.waiting import shown_after
 
 RANK_ENTRIES_MAX = 100  # of one write: one call reads all
 

@@ -8,7 +8,6 @@ import msgspec
 
 from agent.api.answers import WindowAnswer, about
 from agent.api.call import Call
-from agent.api.consistency import AsOf
 from agent.api.http.route import Route
 from agent.api.paging import PageCell, check_open, find_cells, read_page
 from agent.api.queries import (
@@ -28,6 +27,7 @@ from agent.crdt.slot import Kind
 from agent.entry import key_bytes, name_bytes, rfc3339
 from agent.errors import Malformed, NotFound
 from agent.projection.expected import read_standings
+from agent.region.consistency import AsOf
 from agent.replica.moderation import Retract
 from agent.replica.state import State
 from agent.store.snapshot import SqliteSnapshot

@@ -10,13 +10,13 @@ from functools import partial
 import msgspec
 
 from agent.api.services import Services
-from agent.api.shard_client import ShardCall
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import Definition
 from agent.boards.rules.base import Slots
 from agent.errors import Conflict
 from agent.limits import SCORE_MAX
 from agent.projection.expected import intact_after
+from agent.region.shard_client import ShardCall
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 20_000  # per call, so that a large board neither holds a reader nor times out

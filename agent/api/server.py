@@ -19,7 +19,6 @@ from aiohttp import hdrs, web
 from prometheus_client import ProcessCollector
 
 from agent.api.call import Call
-from agent.api.counts import Counts, Durations
 from agent.api.health import region_alarms
 from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
@@ -35,6 +34,7 @@ from agent.api.services import Services
 from agent.api.shard_answers import complete_in_shards, serve_in_shard
 from agent.background_loop import is_set_within
 from agent.errors import Malformed, Unavailable, drop_frames
+from agent.region.counts import Counts, Durations
 
 if TYPE_CHECKING:  # optional at run time
     from agent.tracing import Tracing

@@ -22,16 +22,10 @@ from agent.api.http.bodies import MSGPACK
 from agent.api.http.connections import send
 from agent.api.http.problem import Problem
 from agent.api.http.route import Route
-from agent.api.merged_ranks import SHARD_AMONG, SHARD_VIEWS, ShardMembers, ShardQueries
-from agent.api.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
-from agent.api.services import Services
-from agent.api.shard_client import CALLS, Reply
-from agent.api.standings import SHARD_STANDINGS
-from agent.boards.catalog import BoardWindow
-from agent.boards.rules.base import Standing
-from agent.errors import Indefinite, Malformed, NotFound, Unavailable
+from agent.errors import Indefinite, Malformed
 from agent.limits import BATCH_BYTES_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX, PEER_BODIES_BYTES_MAX
-from agent.ranks.reads import Ranks, View
+from agent.region.shard_client import Reply
+from agent.region.shard_server import dispatch
 
 # Of a client's request; the body's encoding is gone, as it was read.
 PASSED_ON = (
@@ -52,22 +46,14 @@ PASSED_BACK = (
     hdrs.X_REQUEST_ID,
 )
 
-_requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
-
 
 @Route("POST", "/v1/shard/{call}", None, codes=("too_large",), media="application/octet-stream")
 async def answer_calls(call: Call) -> web.Response:
     """Handle calls from another shard in this region (internal)."""
     services, name = call.services, call.path("call")
     services.auth.check_shard(call.request)
-    kind = CALLS.get(name)
-    if kind is None:
-        raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
     body = await call.receive(PEER_BODIES_BYTES_MAX // 2, services.peer_bodies)
-    answers = await asyncio.gather(
-        *(kind.answer(services, request) for request in _requests.decode(body))
-    )
-    return web.Response(body=msgspec.msgpack.encode(answers))
+    return web.Response(body=await dispatch(services, name, body))
 
 
 async def serve_in_shard(call: Call, route: Route) -> object | None:
@@ -240,45 +226,3 @@ def _response(reply: Reply | BaseException) -> web.Response:
     if isinstance(reply, BaseException):
         raise reply
     return web.Response(body=reply.body, status=reply.status, headers=_passed_back(reply.headers))
-
-
-@SHARD_POLICY
-async def _policy(services: Services, asked: PolicyAsked) -> PolicyRows:
-    """What has changed in the policy of shard 0."""
-    return await services.policy.answer(asked)
-
-
-# --- reads of one shard ----------------------------------------------------------------------
-
-
-@SHARD_VIEWS
-async def _views(services: Services, request: ShardQueries) -> list[View]:
-    """Rank reads of this shard alone."""
-    return await services.ranks.views(_placed(services, request), request.queries)
-
-
-@SHARD_AMONG
-async def _among(services: Services, request: ShardMembers) -> View:
-    """Members of this shard, ranked among themselves."""
-    return await Ranks.among(services.ranks, _placed(services, request), request.members)
-
-
-@SHARD_STANDINGS
-async def _standings(services: Services, request: ShardMembers) -> list[Standing | None]:
-    """The standings of members of this shard."""
-    return await services.standings.here(_placed(services, request), request.members)
-
-
-def _placed(services: Services, request: ShardQueries | ShardMembers) -> BoardWindow:
-    """The window, if this shard knows its board in the same form; else `rebuilding`."""
-    board = services.queue.state.catalog.find(request.board)
-    if (
-        board is None
-        or board.definition is None
-        or (board.generation, board.version) != (request.generation, request.version)
-    ):
-        shard = services.shards.own
-        raise Unavailable(
-            "rebuilding", f"shard {shard} is still syncing the definition of {request.board!r}"
-        )
-    return board.place(board.resolve(request.window, services.board_now_ms()))

@@ -17,7 +17,6 @@ from agent.api.certificates import Mode, certificate_answer
 from agent.api.final_lookup import board_of, generation_of, prefix_of, window_stage
 from agent.api.http.route import Route
 from agent.api.queries import GENERATION, LIMIT, OFFSET, SHARD
-from agent.api.services import is_gone
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Stage
 from agent.boards.final_rows import hash_of_shards
@@ -28,6 +27,7 @@ from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.errors import NotFound
 from agent.finals.steps import waits
+from agent.region.region import is_gone
 from agent.replica.state import State
 from agent.store.finals import final_in
 from agent.store.snapshot import SqliteSnapshot

@@ -28,7 +28,7 @@ from yarl import URL
 from agent.api.http.openapi import encoded
 from agent.api.routes import ROUTES
 from agent.api.server import AgentServer
-from agent.api.services import Services, window_of
+from agent.api.services import Services
 from agent.config import Config, parse
 from agent.crdt.cell import Row
 from agent.finals.certifier import Certifier
@@ -42,6 +42,7 @@ from agent.ranks.client import RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
+from agent.region.region import window_of
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges

@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from agent.api.consistency import parse_position
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
 from agent.crdt.space import RING_SPACE
 from agent.entry import rfc3339
 from agent.gossip.peer_connection import PeerConnection
+from agent.region.consistency import parse_position
 from agent.replica.membership import pack_agent
 from tests.integration.api_rig import DOCUMENT, Api, merge, page, row_of, running_api
 

@@ -11,7 +11,7 @@ import pytest
 
 import agent.api
 from agent.api import history
-from agent.api.counts import Durations, answered_within_ms
+from agent.region.counts import Durations, answered_within_ms
 from tests.integration.api_rig import Api
 from tests.waiting import eventually
 

@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from agent.api import waiting
-from agent.api.consistency import Position, parse_position
 from agent.boards import definition_changes as change
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition
@@ -16,6 +14,8 @@ from agent.boards.rules.distinct import actor_slot
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind, slot_of_replica
+from agent.region import waiting
+from agent.region.consistency import Position, parse_position
 from tests.integration.api_rig import Answer, Api, merge, now_ms, row_of
 from tests.waiting import eventually
 

@@ -16,11 +16,11 @@ import pytest
 from aiohttp import web
 
 from agent.api.answers import PageAnswer
-from agent.api.consistency import Freshness
-from agent.api.overload import SAMPLES, Overload
 from agent.api.page_cache import TopPages
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
+from agent.region.consistency import Freshness
+from agent.region.overload import SAMPLES, Overload
 from agent.store.manual_clock import ManualClock
 from tests.integration.api_rig import Api, is_ready, running_api
 from tests.integration.command_rig import Cli

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from agent.api.overload import SAMPLES, Overload, Reads
 from agent.boards.catalog import BoardWindow
 from agent.ranks.reads import View
+from agent.region.overload import SAMPLES, Overload, Reads
 from tests.integration.api_rig import Answer, Api, running_api
 
 MEMBERS = [f"m{number:03}" for number in range(200)]

@@ -8,9 +8,9 @@ from typing import Any
 
 import aiohttp
 
-from agent.api.consistency import Position
 from agent.boards.rules.base import Group
 from agent.entry import Entry
+from agent.region.consistency import Position
 from agent.replica.entries import Write
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing

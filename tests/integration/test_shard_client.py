@@ -12,10 +12,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agent.api import shard_client
-from agent.api.shard_client import CALLS_BYTES_MAX, Shards
 from agent.config import parse
 from agent.errors import Indefinite, Unavailable
+from agent.region import shard_client
+from agent.region.shard_client import CALLS_BYTES_MAX, Shards
 from tests.waiting import eventually
 
 

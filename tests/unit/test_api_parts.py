@@ -10,13 +10,6 @@ import msgspec
 import pytest
 
 from agent.api.audit import answer_of, show_audit
-from agent.api.consistency import (
-    FreshnessCache,
-    Position,
-    freshness_of,
-    parse_position,
-)
-from agent.api.counts import Durations
 from agent.api.http.auth import _refusal
 from agent.api.http.bodies import JSON, MSGPACK, Decoder
 from agent.api.http.connections import _raise_descriptors
@@ -25,6 +18,13 @@ from agent.api.http.router import Router
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition
 from agent.errors import Malformed, MethodNotAllowed, NotFound, Refused, TooLarge, Unavailable
+from agent.region.consistency import (
+    FreshnessCache,
+    Position,
+    freshness_of,
+    parse_position,
+)
+from agent.region.counts import Durations
 from agent.repair.audit import AuditState, Report
 from agent.replica.membership import Ring
 from agent.replica.state import State

@@ -36,9 +36,9 @@ from agent.api.bulk_reads import AmongAnswer
 from agent.api.http.openapi import codes_of
 from agent.api.ranks import MemberAnswer
 from agent.api.routes import ROUTES
-from agent.api.writing import EntryAnswer
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
+from agent.region.writing import EntryAnswer
 from tests.waiting import eventually
 
 Requests = list[list[Entry]]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import cast
 
-from agent.api.counts import INCIDENTS, Counts
 from agent.gossip.incidents import REPORTED_S, Incidents
+from agent.region.counts import INCIDENTS, Counts
 from agent.replica.state import Alarms, State
 from agent.store.committer import Commit
 

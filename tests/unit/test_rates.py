@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from agent.api.answers import rounded
-from agent.api.rate_limit import Rates
 from agent.boards import definition_changes as change
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition, Rate
@@ -15,6 +13,8 @@ from agent.boards.rules.base import Group
 from agent.crdt.cell import Row
 from agent.entry import Entry
 from agent.errors import RateLimited
+from agent.region.abbreviation import rounded
+from agent.region.rate_limit import Rates
 
 
 def catalog_with(**rates: Rate | None) -> Catalog:

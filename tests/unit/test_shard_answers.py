@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from agent.api.shard_answers import _check_whole
-from agent.api.shard_client import Reply
 from agent.errors import Indefinite, Unavailable
+from agent.region.shard_client import Reply
 
 
 @pytest.mark.parametrize(("method", "dry_run"), [("POST", False), ("POST", True), ("GET", False)])

@@ -23,12 +23,12 @@ from aiohttp import web
 
 from agent.errors import ConfigError, Forbidden, Unauthorized
 from agent.gossip.ring_secret import shard_token
+from agent.region.shard_client import SHARD
 from agent.text_files import TextFileError, parse_toml, read_text
 
 Scope = Literal["read", "write", "admin"]
 CHECK_AGAIN_S = 1.0
 _BEARER = "bearer "
-SHARD = "Shard"  # the scheme by which the shards of a region know each other
 CALLER = "Tallyring-Caller"  # for whom a shard sends a request
 CALLERS_BOARDS = "Tallyring-Boards"  # the boards that the caller's token is for
 ASKED_AGENT = "Tallyring-Agent"  # the agent that the client has asked

@@ -9,14 +9,14 @@ import asyncio
 from collections.abc import Sequence
 from itertools import islice
 
-from agent.api.merged_ranks import ShardMembers, about
-from agent.api.shard_client import ShardCall, Shards
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.reads import Ranked
+from agent.region.merged_ranks import ShardMembers, about
+from agent.region.shard_client import ShardCall, Shards
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

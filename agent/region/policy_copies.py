@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from agent.api.shard_client import ShardCall, Shards
 from agent.background_loop import BackgroundLoop
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
+from agent.region.shard_client import ShardCall, Shards
 from agent.replica.received import Import
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple, TypeAlias
 
 from cachetools import LRUCache, TTLCache
 
-from agent.api.shard_client import ShardCall, Shards
 from agent.boards.catalog import BoardWindow
 from agent.errors import Malformed, Unavailable
 from agent.ranks.coalesce import Coalescer
@@ -23,6 +22,7 @@ from agent.ranks.histogram import EXACT_RANKS, POSITIONS, Histogram, estimated_r
 from agent.ranks.keys import least_as_of
 from agent.ranks.outliers import MEMBERS_MIN, Outliers, fence_of
 from agent.ranks.reads import QUERIES_MAX, Query, Ranked, Ranks, View
+from agent.region.shard_client import ShardCall, Shards
 
 OFFSET_MAX = 10_000  # of a page: each shard gives all members up to there
 TOP_KEPT_S = 10.0  # for which a shard's top is shown while it does not answer

@@ -15,7 +15,6 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from agent.api.http.auth import SHARD
 from agent.config import ApiSection, Config
 from agent.errors import (
     EntryError,
@@ -32,6 +31,7 @@ from agent.ranks.coalesce import Coalescer
 from agent.shards import name_of_shard, shard_of, url_of
 
 PATH = "/v1/shard/"
+SHARD = "Shard"  # the authorization scheme between shards
 TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for
 WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
 CALLS_MAX = 32  # that wait together

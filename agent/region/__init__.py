@@ -1,0 +1,1 @@
+"""The region as one service: routes writes to shards, merges reads and copies policy."""

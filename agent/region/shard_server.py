@@ -1,0 +1,67 @@
+"""Serves calls from the other shards of the region."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.rules.base import Standing
+from agent.errors import NotFound, Unavailable
+from agent.ranks.reads import Ranks, View
+from agent.region.merged_ranks import SHARD_AMONG, SHARD_VIEWS, ShardMembers, ShardQueries
+from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
+from agent.region.region import Region
+from agent.region.shard_client import CALLS
+from agent.region.standings import SHARD_STANDINGS
+
+_requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
+
+
+async def dispatch(region: Region, name: str, body: bytes) -> bytes:
+    """Run a batch of calls of one kind and encode their results."""
+    kind = CALLS.get(name)
+    if kind is None:
+        raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
+    results = await asyncio.gather(*(kind.answer(region, each) for each in _requests.decode(body)))
+    return msgspec.msgpack.encode(results)
+
+
+@SHARD_POLICY
+async def _policy(region: Region, asked: PolicyAsked) -> PolicyRows:
+    """What has changed in the policy of shard 0."""
+    return await region.policy.answer(asked)
+
+
+@SHARD_VIEWS
+async def _views(region: Region, request: ShardQueries) -> list[View]:
+    """Rank reads of this shard alone."""
+    return await region.ranks.views(_placed(region, request), request.queries)
+
+
+@SHARD_AMONG
+async def _among(region: Region, request: ShardMembers) -> View:
+    """Members of this shard, ranked among themselves."""
+    return await Ranks.among(region.ranks, _placed(region, request), request.members)
+
+
+@SHARD_STANDINGS
+async def _standings(region: Region, request: ShardMembers) -> list[Standing | None]:
+    """The standings of members of this shard."""
+    return await region.standings.here(_placed(region, request), request.members)
+
+
+def _placed(region: Region, request: ShardQueries | ShardMembers) -> BoardWindow:
+    """The window, if this shard knows its board in the same form; else `rebuilding`."""
+    board = region.queue.state.catalog.find(request.board)
+    if (
+        board is None
+        or board.definition is None
+        or (board.generation, board.version) != (request.generation, request.version)
+    ):
+        shard = region.shards.own
+        raise Unavailable(
+            "rebuilding", f"shard {shard} is still syncing the definition of {request.board!r}"
+        )
+    return board.place(board.resolve(request.window, region.board_now_ms()))

@@ -1,0 +1,108 @@
+"""Reads after a write (`?after=POSITION`): wait until the agent and Redis include it.
+
+The order matters. The write may have created or reset the board, so the window of the read is found
+after this agent has the write. Redis may get that window a moment later. Where the write went to
+several shards, each waits for its part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import NamedTuple
+
+from agent.boards.catalog import BoardWindow
+from agent.errors import Unavailable
+from agent.ranks.reads import Query
+from agent.region.consistency import Position, parse_position
+from agent.region.region import Region
+from agent.region.shard_client import ShardCall
+
+POLL_S = 0.01  # another agent's write arrives by gossip, which takes far longer than this
+
+
+class Awaited(NamedTuple):
+    """A commit that the ranks of a window are to include, and how long that may take."""
+
+    position: Position
+    board: str
+    window: str | None
+    left_s: float
+
+
+SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
+
+
+def deadline(region: Region) -> float:
+    """Until when a request that comes now may wait, by the event loop's clock."""
+    return asyncio.get_running_loop().time() + region.config.api.after_wait_s
+
+
+async def stored_after(region: Region, after: str, until_s: float) -> None:
+    """Wait until this shard's database includes its part of a write; or `too_stale`."""
+    position = parse_position(after, region.shards.count).get(region.shards.own)
+    if position is not None:
+        await _stored(region, position, until_s)
+
+
+async def shown_after(
+    region: Region, after: str, board: str, window: str | None, until_s: float
+) -> BoardWindow:
+    """Find a window once its ranks include the write position `after`; or `too_stale`."""
+    shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
+    positions = parse_position(after, shards.count)
+    here = positions.pop(shards.own, None)
+    waits: list[Awaitable[bool]] = [
+        SHARD_AFTER.ask(shards, shard, Awaited(position, board, window, left_s), waits=True)
+        for shard, position in positions.items()
+    ]
+    if here is not None:
+        waits.append(_shown(region, Awaited(here, board, window, left_s)))
+    await asyncio.gather(*waits)
+    return region.window(board, window)
+
+
+@SHARD_AFTER
+async def _shown(region: Region, awaited: Awaited) -> bool:
+    """Wait until the ranks of this shard include a write; or `too_stale`."""
+    position, board, window, left_s = awaited
+    clock = asyncio.get_running_loop().time
+    until_s = clock() + left_s
+    await _stored(region, position, until_s)
+    stamp = (position.inc, position.seq)
+    lsn = position.lsn if position.inc == region.queue.state.inc else None
+    while True:
+        placed = region.window(board, window)  # each time: the board may be reset meanwhile
+        left_s = until_s - clock()
+        if left_s <= 0 or not await region.projector.wait_for(
+            placed.board.name, placed.window.id, left_s, lsn=lsn, stamp=stamp
+        ):
+            raise _late(region, position)
+        region.ranks.require_newest()
+        try:
+            await region.ranks.views(placed, [Query("page", 0, b"", 0)])
+        except Unavailable as error:
+            if error.code != "rebuilding":
+                raise
+        else:
+            return True
+        await asyncio.sleep(POLL_S)
+
+
+async def _stored(region: Region, position: Position, until_s: float) -> None:
+    try:
+        async with asyncio.timeout_at(until_s):
+            # An event for each commit would burden every write for a read that is rare.
+            while not position.covered(region.queue.state):  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        raise _late(region, position) from None
+
+
+def _late(region: Region, position: Position) -> Unavailable:
+    return Unavailable(
+        "too_stale",
+        f"after: write {str(position)!r} did not become visible on this agent within"
+        f" {region.config.api.after_wait_s:g} s",
+        hint="retry, or read without `after`",
+    )

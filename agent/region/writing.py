@@ -1,0 +1,314 @@
+"""The write path: routes entries to shards, applies rate limits and merges the outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.rules.base import Group, Note
+from agent.crdt.body import Undecoded
+from agent.entry import Entry, rfc3339
+from agent.errors import (
+    EntryError,
+    Indefinite,
+    NotReplicated,
+    RateLimited,
+    Refused,
+)
+from agent.limits import INT64_MAX
+from agent.region.abbreviation import rounded
+from agent.region.consistency import Freshness, least_fresh
+from agent.region.region import Region
+from agent.region.shard_client import ShardCall
+from agent.replica.entries import Write
+from agent.replica.operation import Written
+from agent.store.commit_queue import Receipt
+
+
+class EntryAnswer(msgspec.Struct):
+    """The outcome of one entry. `score` is the member's new score per window.
+
+    The optional fields are present only when they apply. `late` lists closed windows that contain
+    the event time. `superseded` lists windows in which another entry wins: a newer one (`latest`)
+    or one at least as good (`best`). `duplicate` means that the idempotency key was already
+    counted, at `counted_at`. `rounded` abbreviates counts for display (12K). `rank` is included if
+    it was requested and available in time.
+    """
+
+    member: str
+    score: dict[str, int]
+    late: list[str] | UnsetType = UNSET
+    superseded: list[str] | UnsetType = UNSET
+    duplicate: bool | UnsetType = UNSET
+    counted_at: str | UnsetType = UNSET
+    rounded: dict[str, str] | UnsetType = UNSET
+    rank: int | UnsetType = UNSET
+
+
+class Counted(NamedTuple):
+    """The outcome of entries in one shard, or in all.
+
+    answers: one for each entry, in the order of their groups, and of a request in its own order;
+        None where it was refused.
+    refused: why, by the entry's place in the request.
+    position: of the commit. fresh: what the answers include.
+    """
+
+    answers: Sequence[EntryAnswer | None]
+    refused: Sequence[EntryError]
+    position: str
+    fresh: Freshness
+
+
+class WriteOptions(NamedTuple):
+    """The encoding of `data`, whether to skip invalid entries, and whether to await a peer."""
+
+    media: str
+    partial: bool
+    replicated: bool
+
+
+class ShardEntries(msgspec.Struct, array_like=True):
+    """Entries for another shard: (board, entries, their places in the request).
+
+    media: of the request; `data` of each entry is in it, as bytes.
+    """
+
+    groups: list[tuple[str, list[Entry], list[int]]]
+    media: str
+    partial: bool
+    replicated: bool
+
+
+SHARD_COUNT: ShardCall[ShardEntries, Counted]
+SHARD_COUNT = ShardCall("count", ShardEntries, Counted, writes=True)
+
+DATA_DECODERS: dict[str, Callable[[msgspec.Raw], Any]] = {
+    "application/json": msgspec.json.Decoder().decode,
+    "application/msgpack": msgspec.msgpack.Decoder().decode,
+}
+_bytes = msgspec.msgpack.Decoder(bytes | None)
+
+
+async def write(
+    region: Region, groups: Sequence[Group], options: WriteOptions, refused: Sequence[EntryError]
+) -> Counted:
+    """Count entries in their members' shards. `refused` lists entries rejected while decoding.
+
+    Raises:
+        Refused: nothing was stored or charged to a rate limit.
+        Indefinite: the entries may have been stored.
+    """
+    region.counts.refused += len(refused)
+    if region.shards.count == 1 or not groups:
+        counted = await _count(
+            region, groups, partial=options.partial, replicated=options.replicated
+        )
+    else:
+        counted = await _count_in_shards(region, groups, options)
+    errors, answers = [*refused, *counted.refused], counted.answers
+    if len(groups) != 1 or refused:
+        places = [index for group in groups for index in group.indexes]
+        by_place = dict(zip(places, answers, strict=True))
+        answers = [by_place.get(at) for at in range(len(places) + len(refused))]
+    errors.sort(key=lambda error: error.index)
+    return counted._replace(answers=answers, refused=errors)
+
+
+async def _count(
+    region: Region, groups: Sequence[Group], *, partial: bool, replicated: bool
+) -> Counted:
+    """Count entries in this shard; raises as `write`."""
+    counts, catalog, given = region.counts, region.queue.state.catalog, groups
+    size, errors = sum(len(group.entries) for group in groups), list[EntryError]()
+    try:
+        if partial:
+            groups, errors = region.rates.take_some(catalog, groups)
+        else:
+            region.rates.take(catalog, groups)
+        try:
+            receipt = await region.queue.submit(Write(tuple(groups), partial))
+        except Refused:
+            region.rates.give_back(catalog, groups)
+            raise
+    except Refused as error:
+        counts.refused += size
+        if isinstance(error, RateLimited):
+            counts.rate_limited += size
+        raise
+    written = receipt.answer
+    assert isinstance(written, Written)
+    if written.refused:
+        indexes = {error.index for error in written.refused}
+        region.rates.give_back(catalog, groups, indexes)
+        errors += written.refused
+    counts.refused += len(errors)
+    counts.rate_limited += sum(error.code == "rate_limited" for error in errors)
+    counts.accepted += size - len(errors)
+    if replicated and len(errors) < size:
+        await _wait_replicated(region, receipt, errors)
+    notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(groups)
+    answers: Sequence[EntryAnswer | None]
+    if len(groups) == 1 and not errors:  # the hot path
+        answers = _answers(receipt, groups[0], written.scores[0], notes[0])
+    else:
+        by_place: dict[int, EntryAnswer] = {}
+        for group, scores, about in zip(groups, written.scores, notes, strict=True):
+            shown = _answers(receipt, group, scores, about)
+            by_place.update(zip(group.indexes, shown, strict=True))
+        for refused in errors:
+            by_place.pop(refused.index, None)
+        answers = [by_place.get(index) for group in given for index in group.indexes]
+    state = receipt.state
+    return Counted(answers, errors, region.position(state), region.freshness.of(state))
+
+
+async def _count_in_shards(
+    region: Region, groups: Sequence[Group], options: WriteOptions
+) -> Counted:
+    """Count entries in the shards of their members."""
+    shards, (media, partial, replicated) = region.shards, options
+    parts: dict[int, list[tuple[str, list[Entry], list[int]]]] = {}
+    for group in groups:
+        of_group: dict[int, tuple[str, list[Entry], list[int]]] = {}
+        for index, entry in zip(group.indexes, group.entries, strict=True):
+            shard = shards.of(entry.member)
+            part = of_group.get(shard)
+            if part is None:
+                part = of_group[shard] = (group.board, [], [])
+                parts.setdefault(shard, []).append(part)
+            part[1].append(entry)
+            part[2].append(index)
+
+    async def count(shard: int) -> Counted:
+        if shard == shards.own:
+            mine = [Group(*part) for part in parts[shard]]
+            return await _count(region, mine, partial=partial, replicated=replicated)
+        sent = [(board, [*map(_sendable, entries)], at) for board, entries, at in parts[shard]]
+        request = ShardEntries(sent, media, partial, replicated)
+        return await SHARD_COUNT.ask(shards, shard, request, waits=replicated)
+
+    outcomes = await asyncio.gather(*map(count, parts), return_exceptions=True)
+    places = {shard: [at for part in parts[shard] for at in part[2]] for shard in parts}
+    return _merged(dict(zip(parts, outcomes, strict=True)), places, groups)
+
+
+def _sendable(entry: Entry) -> Entry:
+    """An entry for another shard: its group names the board, and `data` is bytes.
+
+    msgpack has no integers beyond 64 bits. The greatest that it has is refused just so.
+    """
+    sent = Entry(*(getattr(entry, field) for field in Entry.__struct_fields__))
+    if sent.data is not None:
+        sent.data = bytes(memoryview(sent.data.raw))
+    for field in ("add", "score", "at"):
+        number = getattr(sent, field)
+        if type(number) is int and abs(number) > INT64_MAX:
+            setattr(sent, field, INT64_MAX if number > 0 else -INT64_MAX)
+    return sent
+
+
+def _merged(
+    outcomes: Mapping[int, Counted | BaseException],
+    places: Mapping[int, Sequence[int]],
+    groups: Sequence[Group],
+) -> Counted:
+    """The outcome of all shards; an error where each of them has one."""
+    counted = {at: each for at, each in outcomes.items() if isinstance(each, Counted)}
+    errors = [each for each in outcomes.values() if isinstance(each, BaseException)]
+    for error in errors:
+        if not counted or not isinstance(error, Refused | Indefinite):
+            doubtful = (each for each in errors if not isinstance(each, Refused))
+            first = next(doubtful, error)
+            if isinstance(first, Refused | NotReplicated):
+                known = [
+                    each.errors
+                    if isinstance(first, Refused) or isinstance(each, NotReplicated)
+                    else _refused_with(each, places[shard])
+                    for shard, each in outcomes.items()
+                    if isinstance(each, Refused | NotReplicated)
+                ]
+                first.errors = tuple(sorted(chain(*known), key=lambda each: each.index))
+            raise first
+    answers: dict[int, EntryAnswer | None] = {}
+    refused: list[EntryError] = []
+    for shard, outcome in outcomes.items():
+        if isinstance(outcome, Counted):
+            answers.update(zip(places[shard], outcome.answers, strict=True))
+            refused += outcome.refused
+        else:
+            refused += _refused_with(outcome, places[shard])
+    return Counted(
+        [answers.get(index) for group in groups for index in group.indexes],
+        refused,
+        ",".join(each.position for _, each in sorted(counted.items())),
+        least_fresh([each.fresh for each in counted.values()]),
+    )
+
+
+def _refused_with(error: BaseException, places: Iterable[int]) -> list[EntryError]:
+    """The entries of a shard that refused them together, or may have lost its answer."""
+    assert isinstance(error, Refused | Indefinite)
+    named = {each.index: each for each in getattr(error, "errors", ())}
+    if isinstance(error, Indefinite):
+        hint = "retry with the same `key` and `at`; without a key, a retry may count twice"
+        text = f"the entry may have been counted: {error.detail}"
+        return [named.get(at) or EntryError(at, error.code, text, hint) for at in places]
+    code, text, hint = error.code, error.detail, error.hint
+    if named:
+        code, hint = "not_counted", "resend this entry without the rejected one"
+        text = f"not counted because another entry for the same shard was rejected: {text}"
+    return [named.get(at) or EntryError(at, code, text, hint) for at in places]
+
+
+@SHARD_COUNT
+async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
+    """Count entries that another process of the region was sent."""
+    decode = DATA_DECODERS[request.media]
+    for _, entries, _ in request.groups:
+        for entry in entries:
+            if entry.data is not None:
+                raw = _bytes.decode(entry.data)
+                entry.data = None if raw is None else Undecoded(msgspec.Raw(raw), decode)
+    groups = [Group(*group) for group in request.groups]
+    return await _count(region, groups, partial=request.partial, replicated=request.replicated)
+
+
+async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[EntryError]) -> None:
+    """Return when another region has confirmed the commit; or NotReplicated: it is stored here."""
+    state, timeout_s = receipt.state, region.config.gossip.replicated_s
+    if not await region.peers.replicated(state.inc, state.seq, timeout_s):
+        raise NotReplicated(
+            f"stored in this region, but not confirmed by another region within {timeout_s:g} s",
+            hint="replication continues in the background; retry only with the same `key` and"
+            " `at`, because a retry without a key may count twice",
+            errors=tuple(errors),
+        )
+
+
+def _answers(
+    receipt: Receipt, group: Group, scores: list[dict[str, int]], notes: Mapping[int, Note]
+) -> list[EntryAnswer]:
+    entries: Sequence[Entry] = group.entries
+    answers = [
+        EntryAnswer(entry.member, by_window)
+        for entry, by_window in zip(entries, scores, strict=True)
+    ]
+    for place, note in notes.items():
+        answer = answers[place]
+        if note.late:
+            answer.late = list(note.late)
+        if note.superseded:
+            answer.superseded = list(note.superseded)
+        if note.counted_ms is not None:
+            answer.duplicate, answer.counted_at = True, rfc3339(note.counted_ms)
+    board = receipt.state.catalog.find(group.board)
+    if board is not None and board.definition and board.definition.rule_type.rounded:
+        for answer in answers:
+            answer.rounded = {window: rounded(n) for window, n in answer.score.items()}
+    return answers
