@@ -266,7 +266,10 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
         waits = ", ".join(map(safe, pending["waits_for"]))
         lines.append(f"version {pending['version']} is being certified; waiting for {waits}")
     if answer["conflict"]:
-        lines.append("CONFLICT: the certificates for this window conflict; run 'tallyring status'")
+        lines.append(
+            "CONFLICT: certificates disagree or omit an agent's entries;"
+            " run 'tallyring certify' with --revise"
+        )
     if answer["late"]:
         lines.append(
             f"{plural(answer['late'], 'live score')} changed after certification; see 'tallyring"

@@ -35,6 +35,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from agent.boards.definition import Definition, check
+from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
@@ -213,6 +214,8 @@ def _own_row(
     board, member = _text(record, "board", place), _text(record, "member", place)
     if not _REGION.fullmatch(region):
         raise InputError(f"{place}: region: {region!r} is not a valid name (a-z 0-9 . _ -)")
+    if not BOARD_NAME.fullmatch(board):
+        raise InputError(f"{place}: board: {board!r} is not a valid name (a-z 0-9 . _ -)")
     if ("add" in record) == ("score" in record):
         raise InputError(f"{place}: either 'add' or 'score' is required")
     column = "add" if "add" in record else "score"

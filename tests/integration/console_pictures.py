@@ -1,4 +1,4 @@
-"""Takes the pictures of docs/console.md, of a small game that is played for 5 minutes."""
+"""Takes the pictures of docs/guides/console.md, of a small game that is played for 5 minutes."""
 
 from __future__ import annotations
 

@@ -84,6 +84,7 @@ def test_invalid_definition_names_its_field(tmp_path, option, field):
         ("latin.csv", CSV.encode("latin-1")),
         ("duplicate.csv", CSV.replace(",at", ",add").encode()),
         ("ambiguous.csv", CSV.replace(",3,", ",3.000,").encode()),
+        ("board.csv", CSV.replace("points", "Points ").encode()),
         ("nested.jsonl", b"[" * 100_000),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
