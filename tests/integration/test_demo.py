@@ -45,7 +45,7 @@ async def test_three_regions_count_lose_a_link_and_end_equal(tmp_path: Path) -> 
     assert all(result.cells[name] > 100 for name in result.regions)
     assert result.calm.lost == 0
     assert result.calm.ms
-    assert any("cutting ewr off" in line for line in said)
+    assert any("partitioning ewr" in line for line in said)
 
 
 def _check_keys_likes_and_windows(result: Result) -> None:
