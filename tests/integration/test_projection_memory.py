@@ -64,7 +64,7 @@ async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy: str
         async def settled() -> bool:
             answers = [*(await served(agent)).values()]
             return 2 <= answers.count("") < BOARDS and all(
-                not why or "no room" in why for why in answers
+                not why or "no memory" in why for why in answers
             )
 
         await eventually(settled)
