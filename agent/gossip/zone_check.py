@@ -7,13 +7,15 @@ release that changes only other zones or distant history raises no alarm.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
 import msgpack
 
-from agent.boards.catalog import Catalog
 from agent.boards.windows.zones import DAY_MS, is_zone, zone_of
+
+if TYPE_CHECKING:
+    from agent.boards.catalog import Catalog
 
 PERIOD_MS = 96 * DAY_MS
 PERIODS_COMPARED = 4  # before and after the current one
