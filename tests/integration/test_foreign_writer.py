@@ -1,12 +1,17 @@
 """Two agents that share a Redis without replicating with each other."""
 
-from contextlib import AsyncExitStack
+import asyncio
+from contextlib import AsyncExitStack, suppress
 
+import aiohttp
 import pytest
 
 from agent.projection.status import Phase
 from agent.replica.ring_changes import Announce, CaughtUp
+from cluster.local_ring.ring import LocalRing
+from tests.integration.local_ring_rig import SETTINGS
 from tests.integration.projection_rig import rig
+from tests.waiting import eventually
 
 
 async def decides_again(agent):
@@ -41,3 +46,23 @@ async def test_an_agent_without_seeds_does_not_replace_the_ranks(server, tmp_pat
                 second.pull(first)
                 await second.serving(scores | {"stray": 1})
                 assert second.projector.alarms() == {}
+
+
+async def test_the_ring_status_names_the_missing_setting(server, session):
+    urls = {"eu": server.url, "eu-2": server.url}
+    async with LocalRing(["eu"], settings=SETTINGS, redis_urls=urls) as ring:
+        second = await ring.add("eu-2", start=False)
+        ring.change("eu-2", "agent", "region", "eu")
+        ring.change("eu-2", "ring", "seeds", [])
+
+        async def alarmed():
+            with suppress(aiohttp.ClientError):
+                async with session.get(f"{second.url}/v1/ring") as response:
+                    alarms = (await response.json(content_type=None)).get("alarms", [])
+                    return any("ring.seeds" in alarm for alarm in alarms)
+            return False
+
+        async with asyncio.TaskGroup() as group:
+            starting = group.create_task(ring.start("eu-2"))
+            await eventually(alarmed)
+            starting.cancel()  # it never becomes ready for ranks
