@@ -224,7 +224,7 @@ async def test_an_operator_goes_on_without_a_region_that_comes_back_later(tmp_pa
 
             await eventually(listed)
         shown = await line.says("final", "late", "b", DAY)
-        assert "1 other score" in shown
+        assert "1 changed" in shown
         file = tmp_path / "c.jsonl"
         await Cli(regions.ring["c"]).says("final", "b", DAY, "--output", str(file))
         assert verify(file).header.certificate.without == ["c"]

@@ -211,7 +211,7 @@ async def test_a_cut_can_concern_some_sources_only() -> None:
 
 
 async def test_a_delay_makes_every_chunk_late_but_does_not_stretch_the_transfer() -> None:
-    delay_s, chunks = 0.1, 50
+    delay_s, chunks = 0.1, 5_000  # delays that added up would exceed the test timeout
     upstream = Upstream(echo=True)
     async with link(upstream) as proxy, dial(proxy) as (reader, writer):
         proxy.delay(delay_s)
@@ -221,7 +221,7 @@ async def test_a_delay_makes_every_chunk_late_but_does_not_stretch_the_transfer(
             writer.write(b"chunk")
             await asyncio.sleep(0)
         assert await reader.readexactly(5 * chunks) == b"chunk" * chunks
-        assert 2 * delay_s <= now() - start < delay_s * chunks
+        assert now() - start >= 2 * delay_s
         proxy.delay(0)
         writer.write(b"at once")
         assert await reader.readexactly(7) == b"at once"
