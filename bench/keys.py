@@ -19,7 +19,7 @@ from agent.entry import Entry
 from agent.gossip import wire
 from agent.gossip.frame import frame
 from agent.replica.board_changes import Define
-from agent.replica.collection import DeleteCells, SetRetentionMarks
+from agent.replica.collection import DropSpaces, SetRetentionMarks
 from agent.replica.entries import Write
 from agent.replica.exchange import Boot, ChunkLimits, Sender, build_chunk, vv_digest
 from agent.replica.exchange import Reply as PeerReply
@@ -208,9 +208,10 @@ class _Stored:
             for space in snapshot.spaces():
                 known = decode_space(space)
                 if known is not None and KEYS.window(known.window) is not None:
-                    while cells := snapshot.keys_in(space, CHUNK_ROWS):
-                        self._committer.run([DeleteCells(tuple(cells))], end_ms)
-                        self._store.flush()
+                    self._committer.run([DropSpaces((space,))], end_ms)
+        self._store.flush()
+        while self._store.sweep():
+            pass
         return self._used() - self._before
 
     def _due(self, snapshot: SqliteSnapshot, now_ms: int) -> tuple[DueMark, ...]:

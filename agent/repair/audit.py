@@ -1,7 +1,7 @@
 """Audit: compares all cells, sums and ranks once, when an operator asks.
 
     cells   every cell with its fingerprint, and with every active peer, page by page
-    sums    buckets and totals, recomputed from the cells
+    sums    of runs and totals, recomputed from the cells
     ranks   SQLite with Redis, board by board
 
 Without `repair` it changes nothing. With it each difference is repaired where it is found and then
@@ -51,7 +51,7 @@ class AuditState(StrEnum):
 
 
 class DifferenceKind(StrEnum):
-    """What is wrong; docs/operations.md explains each."""
+    """The kind of inconsistency that an audit found."""
 
     DAMAGED = "damaged"
     DAMAGED_THERE = "damaged_there"
@@ -73,13 +73,13 @@ class AuditRequest(Numbers, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class AuditDifference:
-    """One difference.
+    """An inconsistency found by an audit.
 
-    `kind`: `damaged` (the cell does not hold what was written to it), `lacking` (another agent has
-    a value that this one should have), `forked` (one write, two values), `damaged_there` and
-    `lacking_there` (the other one is wrong), `bucket` and `total` (a sum is wrong), `rank` (Redis
-    differs). `other` is whom it was compared with: an agent, `redis`, or empty for this agent
-    itself. `note` says where a mended value came from, or why there is none.
+    `kind` is `damaged` (a corrupt cell), `lacking` (a peer has a value that this agent should
+    have), `forked` (one write with two values), `damaged_there` or `lacking_there` (the same at the
+    peer), `bucket` (a wrong checksum over cells), `total` (a wrong member total) or `rank` (Redis
+    differs). `other` is the peer's name, `redis`, or empty for a local check. `note` gives the
+    source of a repaired value, or the reason why it was not repaired.
     """
 
     kind: DifferenceKind
@@ -95,12 +95,12 @@ class AuditDifference:
 
 @dataclass(slots=True)
 class AuditPart:
-    """A peer, or a board in Redis: how much was compared, and why not all.
+    """The result of a comparison with one peer, or with one board in Redis.
 
-    `reason` is why, as a code. Nothing is missing where it is `computed` (sliding windows and
-    trends are made anew all the time), `elsewhere` (another agent of the region fills Redis, and
-    compares it) or `changing` (members changed at every comparison). Run it again where it is
-    `filling`, `behind` or `unreachable`.
+    `reason` tells why items were skipped. No action is needed for `computed` (sliding windows and
+    trends are recomputed continuously), `elsewhere` (another agent in the region maintains Redis)
+    or `changing` (scores changed during every comparison). Repeat the audit for `filling`, `behind`
+    or `unreachable`.
     """
 
     name: str
@@ -433,7 +433,7 @@ def _wrong_sums(
     return wrong
 
 
-def _sum_text(part: tuple[int, int]) -> str:
+def _sum_text(part: tuple[int, ...]) -> str:
     return f"{part[0] % 2**64:016x} of {part[1]} cells"
 
 

@@ -11,7 +11,6 @@ go through the commit queue.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Sequence
 
 import structlog
@@ -35,7 +34,7 @@ from agent.repair.page_compare import (
     read_page,
 )
 from agent.repair.range_calls import CELLS_MAX, Ranges
-from agent.repair.recount import Recount, recount
+from agent.repair.recount import Recount, Recounting
 from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
@@ -48,7 +47,6 @@ DIVERGED_WAIT_S, DIVERGED_WAIT_MAX_S = 10.0, 600.0  # between fast passes with t
 FIRST_RECOUNT_S = 600.0  # after the start, unless `repair.recount_s` is less
 CHECK_S = 0.5  # between two checks for a diverged peer or a recount that is due
 PAGE_COST_CELLS = 50  # the least that a page counts for the pace
-WAL_BYTES_MAX = 2**30  # SQLite's write-ahead log while a recount reads
 LOGGED_MAX = 20  # differences of one recount
 DROP_CELLS = 20  # in one transaction: it reads all cells of each one's member
 
@@ -120,7 +118,7 @@ class CellScrubber:
         self._loop = BackgroundLoop("cell_scrubber", self._turn, retry_s=CHECK_S)
         self.cell_repair = CellRepair(peers, ranges, readers, self.recount_soon)
         self.counts = self.cell_repair.counts
-        self._stopping = threading.Event()
+        self._stopping = False
         # Times of the event loop's clock.
         self._pass_at = 0.0
         self._recount_at: float | None = None
@@ -149,7 +147,7 @@ class CellScrubber:
                 loops.create_task(self.cell_repair.run())
                 loops.create_task(self._loop.run())
         finally:
-            self._stopping.set()
+            self._stopping = True
 
     def walk(self, link: PeerConnection | None) -> Walk:
         """A walk over all cells, from the first one."""
@@ -284,27 +282,16 @@ class CellScrubber:
         """Compute all sums from the cells, at the fast pace; changes nothing.
 
         Raises:
-            StoreError: the file can't be read or changes too fast, or the agent is stopping.
+            StoreError: the file can't be read, or the agent is stopping.
         """
-        per_s = self._settings.fast_cells_per_s
-
-        def pause(cells: int) -> None:
-            """Rest. SQLite keeps all that is written meanwhile, so less while that is much."""
-            kept = self.readers.store.wal_bytes
-            if kept > WAL_BYTES_MAX:
-                raise StoreError(
-                    f"the sums were not recounted: {kept >> 20} MiB were written meanwhile, the"
-                    " limit; it is tried again later, or by an operator at a quieter time"
-                )
-            if self._stopping.wait(0 if kept > WAL_BYTES_MAX // 8 else cells / per_s):
+        counting = await self.readers.read(Recounting)
+        while not counting.done:
+            if self._stopping:
                 raise StoreError("the agent is stopping")
-
-        def read(snapshot: SqliteSnapshot) -> Recount:
-            return recount(snapshot.tables(), pause)
-
-        result = await self.readers.read(read)
+            cells = await self.readers.read(counting.step)
+            await asyncio.sleep(cells / self._settings.fast_cells_per_s)
         self.counts.recounts += 1
-        return result
+        return counting.result
 
     async def recount_and_correct(self) -> Recount:
         """Compute all sums from the cells, and correct the wrong ones; returns these.
@@ -326,8 +313,8 @@ class CellScrubber:
         return result
 
     async def _correct(self, result: Recount) -> None:
-        for wrong in result.sums[:LOGGED_MAX]:
-            logger.error("bucket_sum_wrong", **wrong._asdict())
+        for run, kept, counted in result.sums[:LOGGED_MAX]:
+            logger.error("bucket_sum_wrong", bucket=run, kept=kept[:2], counted=counted[:2])
         for total in result.totals[:LOGGED_MAX]:
             space, member = total.member
             board, name, _ = cell_name((space, member, b""))

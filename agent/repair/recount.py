@@ -1,40 +1,43 @@
-"""Recount: computes bucket sums, totals and counts from the cells, and compares them.
+"""Recount: computes the sums of runs and the totals of members from the cells, and compares them.
 
-It reads everything in one transaction, at a bounded pace. A wrong sum is corrected by adding the
-difference, by XOR or by plus, so writes of the meantime stay correct.
+It proceeds in steps, each in a short transaction, so that it finishes under load and does not keep
+SQLite from emptying its write-ahead log. Each comparison is made within one step. A wrong sum is
+corrected by adding the difference, so concurrent writes stay correct.
 
 Totals of collected spaces are not compared: their members may be deleted in part.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sqlite3
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import partial
+from functools import partial, reduce
 from typing import NamedTuple
 
 from agent.boards.possible import is_possible
-from agent.crdt.cell import Key, MemberKey, Row
-from agent.crdt.fingerprint import BUCKETS, Change, Stored, bucket_of, is_intact
-from agent.crdt.slot import TALLIED_KINDS, Kind
+from agent.crdt.cell import Key, MemberKey, row_of
+from agent.crdt.fingerprint import Stored, is_intact
+from agent.crdt.slot import TALLIED_KINDS
 from agent.crdt.space import is_own
 from agent.crdt.total import Total
-from agent.repair.page_compare import START
 from agent.replica.received import Correction
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.lookup import above, fetch_all
+from agent.store.runs import Sums, counted_sums, stored_sums
+from agent.store.snapshot import SqliteSnapshot, intact_total
+from agent.store.tables import CELL_COLUMNS
 from agent.store.total_fold import Adding
 
 PAGE_CELLS = 2_000  # read at a time by a recount
-_RECORD = bytes([Kind.RECORD])
 MEMBERS_MAX = 10_000  # corrected at a time; the next recount finds the others
 
 
 class WrongSum(NamedTuple):
-    """A bucket with a wrong sum: (fingerprint, number of cells) as kept and as counted."""
+    """A run whose stored sums are not those of its cells."""
 
-    bucket: int
-    kept: tuple[int, int]
-    counted: tuple[int, int]
+    run: int
+    kept: Sums
+    counted: Sums
 
 
 class WrongTotal(NamedTuple):
@@ -50,11 +53,11 @@ class Recount:
     """The result of a recount.
 
     cells, records: how many there are.
-    damaged: cells that do not match their fingerprint. Sums of their buckets and members are not
+    damaged: cells that do not match their fingerprint. Sums of their runs and members are not
         compared before they are repaired.
-    flips: the difference of the root, by XOR.
+    flips: the difference between the root and the sums of all runs, by XOR.
     impossible: cells with values that no correct agent writes (agent/boards/possible.py).
-    missing, missing_records: the differences of the numbers of cells and of records.
+    missing, missing_records: the same for the numbers of cells and of records.
     """
 
     cells: int = 0
@@ -73,10 +76,7 @@ class Recount:
     def correction(self) -> Correction:
         """The change that corrects the sums."""
         return Correction(
-            buckets={
-                bucket: Change(kept[0] ^ counted[0], counted[1] - kept[1])
-                for bucket, kept, counted in self.sums
-            },
+            runs={run: counted.minus(kept) for run, kept, counted in self.sums},
             flips=self.flips,
             cells=self.missing,
             records=self.missing_records,
@@ -84,105 +84,103 @@ class Recount:
         )
 
 
-def recount(snapshot: SqliteSnapshot, pause: Callable[[int], None]) -> Recount:
-    """Compute all sums from the cells; `pause` is called after each page."""
-    result = Recount()
-    sums = [[0, 0] for _ in range(BUCKETS)]
-    for space in snapshot.spaces():
-        _count_space(snapshot, space, sums, result, pause)
-    unclear = {bucket_of(cell.row.key) for cell in result.damaged}
-    root = 0
-    for bucket, (kept, (mark, cells)) in enumerate(zip(snapshot.buckets(), sums, strict=True)):
-        root ^= mark
-        if tuple(kept) != (mark, cells) and bucket not in unclear:
-            result.sums.append(WrongSum(bucket, (kept[0], kept[1]), (mark, cells)))
-    if not result.damaged:
-        result.flips = root ^ snapshot.root
-        result.missing = result.cells - snapshot.cells_kept
-        result.missing_records = result.records - snapshot.state.records
-    return result
+def recount(snapshot: SqliteSnapshot) -> Recount:
+    """A whole recount of the tables in one snapshot."""
+    counting = Recounting(snapshot)
+    while not counting.done:
+        counting.step(snapshot)
+    return counting.result
 
 
-class _Members:
-    """Computes the totals of a space's members, a page at a time.
+class Recounting:
+    """A recount of the runs that are in the tables when it starts. It changes nothing."""
 
-    damaged: members that are not compared, because one of their cells is damaged.
-    """
+    def __init__(self, snapshot: SqliteSnapshot) -> None:
+        self._runs = fetch_all(snapshot.connection, "id, space", "FROM spaces ORDER BY id DESC")
+        self._member = b""  # the next one in the current run
+        self._is_intact = True  # the current run, so far
+        self.result = Recount()
+        self.done = False
 
-    def __init__(self, snapshot: SqliteSnapshot, space: bytes) -> None:
-        self._snapshot = snapshot
-        self._space = space
-        self._retracted = partial(snapshot.retracted, space)
-        self._counted: dict[bytes, Adding] = {}
-        self.damaged: set[bytes] = set()
-        self._done = b""
+    def step(self, snapshot: SqliteSnapshot) -> int:
+        """Check the next members; returns how many cells that read. Call it until `done`."""
+        db = snapshot.connection
+        if not self._runs:
+            self._compare_root(db)
+            self.done = True
+            return 0
+        run, space = self._runs[-1]
+        cells = 0
+        if db.execute("SELECT 1 FROM spaces WHERE id = ?", (run,)).fetchone():  # else: dropped
+            cells, following = self._check_members(snapshot.tables(), run, space)
+            if following is not None:
+                self._member = following
+                return cells
+            kept, counted = stored_sums(db, [run]), counted_sums(db, run)
+            self.result.cells += counted.cells
+            self.result.records += counted.records
+            if self._is_intact and kept != counted:
+                self.result.sums.append(WrongSum(run, kept, counted))
+        self._runs.pop()
+        self._member, self._is_intact = b"", True
+        return cells
 
-    def add(self, row: Row) -> None:
-        """Add a cell to its member's total."""
-        if row.slot[0] not in TALLIED_KINDS:
-            return
-        adding = self._counted.get(row.member)
-        if adding is None:
-            adding = self._counted[row.member] = Adding(row.member, self._retracted)
-        adding.add(row.slot, row.value)
+    def _check_members(
+        self, tables: SqliteSnapshot, run: int, space: bytes
+    ) -> tuple[int, bytes | None]:
+        """Check about a page of whole members; returns the number of cells and the next member."""
+        result, retracted = self.result, partial(tables.retracted, space)
+        counted: dict[bytes, Adding] = {}
+        damaged: set[bytes] = set()
+        cells, last, following = 0, None, None
+        for cell in _cells_from(tables.connection, run, space, self._member):
+            row = cell.row
+            if cells >= PAGE_CELLS and row.member != last:
+                following = row.member
+                break
+            cells, last = cells + 1, row.member
+            if not is_intact(cell):
+                result.damaged.append(cell)
+                damaged.add(row.member)
+                self._is_intact = False
+                continue
+            if not is_possible(row) and len(result.impossible) < MEMBERS_MAX:
+                result.impossible.append(row.key)
+            if row.slot[0] in TALLIED_KINDS:
+                if row.member not in counted:
+                    counted[row.member] = Adding(row.member, retracted)
+                counted[row.member].add(row.slot, row.value)
+        if not is_own(space) and not tables.collects(space):
+            kept = _totals(tables.connection, run, self._member, following)
+            for name in sorted((counted.keys() | kept.keys()) - damaged):
+                total = counted[name].total() if name in counted else None
+                expected = total if total is not None and total.slots > 1 else None
+                if kept.get(name) != expected and len(result.totals) < MEMBERS_MAX:
+                    result.totals.append(WrongTotal((space, name), kept.get(name), total))
+        return cells, following
 
-    def compare(self, result: Recount, upto: bytes | None) -> None:
-        """Compare the totals of the next members, before `upto` (None: all that are left).
-
-        The next page may have more cells of the member `upto`. The compared totals are dropped.
-        """
-        kept = dict(self._snapshot.totals_kept(self._space, self._done, upto))
-        last = None if upto is None else self._counted.pop(upto, None)
-        for name in sorted(self._counted.keys() | kept.keys()):
-            total = self._counted[name].total() if name in self._counted else None
-            expected = total if total is not None and total.slots > 1 else None
-            right = kept.get(name) == expected
-            if not right and name not in self.damaged and len(result.totals) < MEMBERS_MAX:
-                result.totals.append(WrongTotal((self._space, name), kept.get(name), total))
-        self._counted = {} if upto is None or last is None else {upto: last}
-        if upto is not None:
-            self._done = upto
-            self.damaged &= {upto}
+    def _compare_root(self, db: sqlite3.Connection) -> None:
+        result = self.result
+        if not result.damaged:
+            runs = reduce(Sums.plus, fetch_all(db, "print, cells, records", "FROM spaces"), Sums())
+            root = db.execute("SELECT root, cells, facts FROM state").fetchone()
+            result.flips, result.missing, result.missing_records = runs.minus(root)
 
 
-def _count_space(
-    snapshot: SqliteSnapshot,
-    space: bytes,
-    sums: list[list[int]],
-    result: Recount,
-    pause: Callable[[int], None],
-) -> None:
-    """Add the cells of a space to the sums, and compare the totals of its members."""
-    members = None
-    if not is_own(space) and not snapshot.collects(space):
-        members = _Members(snapshot, space)
-    after = START
-    while True:
-        page = snapshot.stored_after(space, after, None, PAGE_CELLS)
+def _cells_from(db: sqlite3.Connection, run: int, space: bytes, member: bytes) -> Iterator[Stored]:
+    source = "FROM cells WHERE space = ? AND (member, slot) > (?, ?) ORDER BY member, slot LIMIT ?"
+    after = (member, b"")
+    limit = PAGE_CELLS + 32  # normally enough to reach the end of the last member
+    while page := fetch_all(db, CELL_COLUMNS, source, (run, *after, limit)):
         for cell in page:
-            _count(cell, sums, result, members)
-        end = len(page) < PAGE_CELLS
-        after = after if end else page[-1].row[1:3]
-        if members is not None:  # the next page may have more cells of the last member
-            members.compare(result, None if end else after[0])
-        pause(len(page))
-        if end:
-            return
+            yield Stored(row_of((space, *cell[:7])), cell[7], cell[8])
+        after = page[-1][:2]
 
 
-def _count(cell: Stored, sums: list[list[int]], result: Recount, members: _Members | None) -> None:
-    row = cell.row
-    result.cells += 1
-    result.records += row.slot[:1] == _RECORD
-    if not is_intact(cell):
-        result.damaged.append(cell)
-        if members is not None:
-            members.damaged.add(row.member)
-        return
-    if not is_possible(row) and len(result.impossible) < MEMBERS_MAX:
-        result.impossible.append(row.key)
-    bucket = sums[bucket_of(row.key)]
-    bucket[0] ^= cell.mark
-    bucket[1] += 1
-    if members is not None:
-        members.add(row)
+def _totals(
+    db: sqlite3.Connection, run: int, first: bytes, before: bytes | None
+) -> dict[bytes, Total | None]:
+    source = "FROM totals WHERE space = ? AND member >= ? AND member < ?"
+    bounds = (run, first, above(b"") if before is None else before)
+    rows = fetch_all(db, "member, score, reached_ms, rose, slots", source, bounds)
+    return {row[0]: intact_total(row[1:]) for row in rows}

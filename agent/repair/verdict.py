@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 from typing import NamedTuple
 
 from agent.crdt.cell import Key, Row
@@ -155,7 +156,7 @@ def _signed(number: int) -> int:
 
 def from_total(cell: Stored, total: Total | None, others: Total | None) -> Row | None:
     """The slot or compensation that completes a member's total, if it fits the fingerprint."""
-    row = cell.row._replace(body=b"")
+    row = cell.row
     if total is None or row.slot[0] not in (Kind.UP, Kind.DOWN, Kind.COMPENSATION):
         return None
     kind = row.slot[0]
@@ -165,8 +166,8 @@ def from_total(cell: Stored, total: Total | None, others: Total | None) -> Row |
         values = [compensation(-rest)[:2]]
     else:
         values.append((values[0][0], total.reached_ms))
-    for major, minor in values:
-        candidate = row._replace(major=major, minor=minor)
+    for (major, minor), body in product(values, (b"", row.body)):
+        candidate = row._replace(major=major, minor=minor, body=body)
         if 0 <= major <= INT64_MAX and fits(candidate, cell.mark):
             return candidate
     return None

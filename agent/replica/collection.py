@@ -19,7 +19,7 @@ from agent.crdt.space import BANS_SPACE, is_own
 from agent.crdt.total import Total, grown, total_of
 from agent.limits import INT64_MAX
 from agent.replica.join import Join
-from agent.replica.operation import Operation
+from agent.replica.operation import Operation, StoreOperation
 from agent.replica.write_batch import WriteBatch
 
 
@@ -88,8 +88,15 @@ class ForgetNames(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class DropSpaces(StoreOperation):
+    """Remove collected spaces with all their cells. Spaces that are not collected are kept."""
+
+    spaces: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteCells(Operation):
-    """Delete cells that may not exist any more: of collected spaces and of erased names.
+    """Delete cells that may not exist any more: of erased names, and marks of collected spaces.
 
     Those that hold an impossible value are set aside; others among them stay.
     """

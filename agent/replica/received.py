@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, MemberKey, Row
-from agent.crdt.fingerprint import Change
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, is_of_key, slot_of_replica
 from agent.crdt.space import BANS_SPACE, is_own
@@ -168,13 +167,13 @@ class Import(_Rows):
 class Correction:
     """What is wrong with the sums over cells that are right themselves.
 
-    buckets: what to add to the kept sums of buckets; the root follows from `flips`.
-    flips, cells, records: what to add to the root, and to the numbers of cells and of records.
+    runs: what to add to the sums of runs (agent/store/runs.py), and with them to the root.
+    flips, cells, records: what else to add to the root, and to the numbers of cells and of records.
     members: those whose totals are to be added up again.
     dropped: damaged cells of which no agent has a value: they are deleted, and the sums follow.
     """
 
-    buckets: Mapping[int, Change] = field(default_factory=dict)
+    runs: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
     flips: int = 0
     cells: int = 0
     records: int = 0

@@ -2,7 +2,7 @@
 
     marks      close, acknowledge and collect windows and buckets of idempotency records that are
                over (agent/boards/windows/retention_marks.py)
-    cells      delete the cells of collected spaces and of erased names, a chunk at a time
+    cells      drop collected spaces whole; delete the cells of erased names, a chunk at a time
     erasures   confirm tombstones of names that are gone from this file; drop the names from
                tombstones that all agents have confirmed
     bans       lift the expired ones
@@ -33,11 +33,17 @@ from agent.boards.erasures import Erasures, Owed
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.errors import StoreError, TallyringError
-from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames, SetRetentionMarks
+from agent.replica.collection import (
+    ConfirmErasures,
+    DeleteCells,
+    DropSpaces,
+    ForgetNames,
+    SetRetentionMarks,
+)
 from agent.replica.membership import Ring
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
-from agent.retention.due import Look, look, next_cells
+from agent.retention.due import Look, look, passing_marks
 from agent.retention.purge import Purge
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -225,17 +231,22 @@ class Collector:
     # --- collecting -------------------------------------------------------------------------
 
     async def _collect(self) -> bool:
-        """Delete the next cells of a collected space; returns whether there may be more."""
-        while self._collecting:
-            space = self._collecting[-1]
-            limit = DROP_CELLS + len(self._damaged)
-            cells = await self._readers.read(partial(next_cells, space=space, limit=limit))
-            if await self._drop(cells, **window_fields(space)):
-                return True
-            self._collecting.pop()
-        return False
+        """Drop the next collected spaces; returns whether there are more."""
+        spaces = tuple(self._collecting[:BATCH_MAX])
+        if not spaces:
+            return False
+        for marks in _parts(await self._readers.read(partial(passing_marks, spaces=spaces))):
+            await self._drop(marks)
+        if not self._readers.store.view.spaces().isdisjoint(spaces):
+            await self._readers.flush()  # otherwise the writer thread would wait for this
+        sizes = await self._readers.read(lambda snapshot: [*map(snapshot.stored_cells, spaces)])
+        self.counts.dropped += (await self._queue.submit(DropSpaces(spaces))).changed
+        for space, cells in zip(spaces, sizes, strict=True):
+            logger.debug("cells_deleted", cells=cells, **window_fields(space))
+        self._collecting = [space for space in self._collecting if space not in spaces]
+        return bool(self._collecting)
 
-    async def _drop(self, cells: Iterable[Key], **place: str) -> bool:
+    async def _drop(self, cells: Iterable[Key]) -> bool:
         """Delete cells that are not damaged; returns whether anything changed."""
         keys = tuple(key for key in cells if key not in self._damaged)
         if not keys:
@@ -245,7 +256,7 @@ class Collector:
         changed = await self._change(DeleteCells(keys))
         self._rest_s = max(self._rest_s, REST_TIMES * (loop.time() - began))
         self.counts.dropped += len(keys) if changed else 0
-        logger.debug("cells_deleted", cells=len(keys), **place)
+        logger.debug("cells_deleted", cells=len(keys))
         return changed
 
     # --- erasures ---------------------------------------------------------------------------
@@ -279,7 +290,7 @@ class Collector:
         """Confirm the tombstones whose names are gone from this file and from Redis."""
         shown = [each for lsn, each in self._unshown if self._shown(lsn)]
         if shown:
-            await self._readers.flush()  # the tables have the names until then
+            await self._readers.sweep()  # the tables have the names until then
         for ids in _parts(shown):
             await self._change(ConfirmErasures(tuple(ids)))
             self.counts.confirmed += len(ids)

@@ -68,11 +68,14 @@ def look(
     return Look(due, sorted(collected), held, mended)
 
 
-def next_cells(snapshot: SqliteSnapshot, space: bytes, limit: int) -> list[Key]:
-    """The next cells to delete for a collected space: first those about its final."""
-    marks = snapshot.slots_of(MARKS_SPACE, space)
-    passing = [(MARKS_SPACE, space, slot) for slot, _ in marks if slot[0] in PASSING_KINDS]
-    return passing[:limit] or snapshot.keys_in(space, limit)
+def passing_marks(snapshot: SqliteSnapshot, spaces: Iterable[bytes]) -> list[Key]:
+    """The marks about the finals of collected spaces that are deleted with them."""
+    return [
+        (MARKS_SPACE, space, slot)
+        for space in spaces
+        for slot, _ in snapshot.slots_of(MARKS_SPACE, space)
+        if slot[0] in PASSING_KINDS
+    ]
 
 
 def _waiting(

@@ -38,6 +38,7 @@ from agent.store.flush import end_journal, recover, replay
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
 from agent.store.lock import give, sync_file, sync_folder
+from agent.store.runs import sweep
 from agent.store.schema import APPLICATION_ID, ELSEWHERE, damage, open_reader, open_writer
 from agent.store.tables import Tables
 
@@ -228,6 +229,7 @@ def _without_identity(copy: Path, journal: Sequence[Segment], taken_ms: int) -> 
                 f"the backup would lack acknowledged writes: {damage_found}; restart the agent,"
                 " then back up again"
             )
+        sweep(connection)
         backup = _describe(connection, copy, taken_ms)
         connection.execute(
             "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"

@@ -17,6 +17,7 @@ from agent.crdt.cell import Key, Row
 from agent.errors import DamagedCell, Refused, StoreError, Unavailable, copy_of
 from agent.limits import INT64_MAX
 from agent.replica.apply import apply, read_set
+from agent.replica.collection import DropSpaces
 from agent.replica.entries import CountedWrite, Write, coalesced, counted
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.membership import Cause, Retirement
@@ -158,6 +159,10 @@ class Committer:
                 if isinstance(change, StoreFinalChunks):
                     change = change.compared_with(self.state)
                 return [self._store.change_final(change)]
+            case DropSpaces(spaces):
+                cells = self._store.drop_spaces([*filter(self.state.marks.collects, spaces)])
+                self.state = replace(self.state, records=self._store.state().records)
+                return [Merged(True, cells)]
             case CountedWrite() as counted if not self._holds(counted):
                 operations = [counted.write]
             case _:
@@ -293,6 +298,9 @@ class Store(Protocol):
             OSError, OverflowError, sqlite3.Error: nothing was stored.
             StoreError: it is unknown whether it was stored: this process must end.
         """
+
+    def drop_spaces(self, spaces: Sequence[bytes]) -> int:
+        """Remove whole spaces durably, as `commit` does; returns how many cells they had."""
 
     def mend(self, rows: Sequence[Row], correction: Correction | None) -> int:
         """Put rows in the place of damaged cells, and correct sums, as one transaction."""

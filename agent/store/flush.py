@@ -15,42 +15,35 @@ import json
 import os
 import sqlite3
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from functools import reduce
 from itertools import chain
-from operator import xor
 from pathlib import Path
 
 from msgspec.structs import astuple
 
-from agent.crdt.cell import MemberKey, RowParts
-from agent.crdt.fingerprint import BUCKETS, bucket_of, fingerprint
 from agent.crdt.space import board_prefix
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
+from agent.store.cell_writer import CellWriter
 from agent.store.journal import Changes, Numbers, Segment, opened, segments
 from agent.store.lock import file_ids
-from agent.store.lookup import MARKS, PUT_TOTAL, above, ids_of, look_up
-from agent.store.schema import open_flusher
+from agent.store.lookup import above
+from agent.store.memtable import Memtable
+from agent.store.runs import drop, sweep
+from agent.store.schema import checkpoint, open_flusher
 
-# SQLite has no XOR; of two integers it is what one of them has and not both.
-FLIP = "UPDATE buckets SET print = ~(print & ?1) & (print | ?1), cells = cells + ?2 WHERE id = ?3"
-BLOCK = 256  # cells that are written while the pages from their look-up are still cached
+# Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
+# cell leaves at most two rows, so deletion outpaces writes at any load.
+SWEEP_ROWS = 20_000
 NICE = 5  # so that the agent's own process goes first
 
 
 class Merged:
-    """What several commits come to: the newest of everything, by its key.
+    """The combined effect of several commits; `memtables` has their cells, oldest first."""
 
-    cells: key -> (lsn, row); None for a deleted one.
-    """
-
-    def __init__(self) -> None:
-        self.cells: dict[tuple[bytes, bytes, bytes], tuple[int, RowParts] | None] = {}
-        self.totals: dict[MemberKey, tuple[int | bytes, int, bool, int] | None] = {}
-        self.emptied: set[bytes] = set()
-        self.late: set[bytes] = set()
+    def __init__(self, memtables: Sequence[Memtable] = ()) -> None:
+        self.memtables = memtables or [Memtable()]
         self.lifted: set[tuple[bytes, str]] = set()
         self.vv: dict[int, int] = {}
         self.seen: dict[int, int] = {}
@@ -61,16 +54,11 @@ class Merged:
 
     def add(self, changes: Changes) -> None:
         """Take over the next commit."""
-        cells, lsn = self.cells, changes.lsn
-        for key in changes.deleted:
-            cells[key] = None
-            self.emptied.add(key[0])
-        for row in changes.rows:
-            lsn += 1
-            cells[row[:3]] = (lsn, row)
-        for space, member, total in changes.totals:
-            self.totals[space, member] = total
-        self.late.update(changes.late)
+        memtable = self.memtables[-1]
+        totals = {(space, member): total for space, member, total in changes.totals}
+        memtable.drop(changes.dropped)
+        memtable.put(changes.number, changes.lsn, changes.rows, totals, changes.deleted)
+        memtable.late.update(changes.late)
         self.lifted.update(changes.lifted)
         self.vv.update(changes.vv)
         self.seen.update(changes.seen)
@@ -116,10 +104,12 @@ def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None 
 
 def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
     """Write the newest of everything into the tables, within a transaction."""
-    ids = _ids_of(db, merged)
-    flips = _write_cells(db, ids, merged)
-    _write_totals(db, ids, merged, numbers.lsn)
-    forget_spaces(db, merged.emptied)
+    for memtable in merged.memtables:
+        for space in memtable.dropped:
+            drop(db, space)
+        (cells,) = db.execute("SELECT cells FROM state").fetchone()
+        sweep(db, SWEEP_ROWS + 4 * max(0, numbers.cells - cells))  # first, to reuse the pages
+        CellWriter(db).write(memtable, numbers.lsn)
     db.executemany("REPLACE INTO vv VALUES (?, ?)", merged.vv.items())
     db.executemany("REPLACE INTO seen VALUES (?, ?)", merged.seen.items())
     fences = [(inc, *boot) for inc, boot in merged.fences.items()]
@@ -130,75 +120,14 @@ def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
         else:
             db.execute("REPLACE INTO cursors VALUES (?, ?, ?)", (log, *reading))
     # The copies of those finals whose live standings have changed, or show members again.
-    late = [(space,) for space in merged.late]
+    late = [(space,) for memtable in merged.memtables for space in memtable.late]
     db.executemany("UPDATE finals SET late = 1 WHERE space = ?", late)
     _note_lifted(db, merged.lifted)
     db.execute(
         "UPDATE state SET inc = ?, log = ?, seq = ?, lsn = ?, hlc = ?, burnt = ?,"
-        " complete = ?, facts = ?, cells = ?, commits = ?, root = ~(root & ?11) & (root | ?11)",
-        (*astuple(numbers), merged.number, flips),
+        " complete = ?, facts = ?, cells = ?, commits = ?",
+        (*astuple(numbers), merged.number),
     )
-
-
-def _write_cells(db: sqlite3.Connection, ids: Mapping[bytes, int], merged: Merged) -> int:
-    """Write the cells in the order of their keys, and what that does to the sums of buckets.
-
-    Returns the change of the root.
-    """
-    flips, counts = [0] * BUCKETS, [0] * BUCKETS
-    keys = sorted([key for key in merged.cells if key[0] in ids])
-    for start in range(0, len(keys), BLOCK):
-        block = keys[start : start + BLOCK]
-        old_marks = {key: mark for key, (_, mark) in look_up(db, MARKS, ids, block)}
-        deleted, written = [], []
-        for key in block:
-            space, member, slot = key
-            bucket, change = bucket_of(key), merged.cells[key]
-            if key in old_marks:
-                old_mark = old_marks[key]
-                flips[bucket] ^= old_mark if type(old_mark) is int else 0  # it may be damaged
-                counts[bucket] -= 1
-            if change is None:
-                deleted.append((ids[space], member, slot))
-                continue
-            lsn, row = change
-            mark = fingerprint(row)
-            written.append((ids[space], *row[1:], lsn, mark))
-            flips[bucket] ^= mark
-            counts[bucket] += 1
-        db.executemany("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", deleted)
-        db.executemany("REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", written)
-    changes = zip(flips, counts, range(BUCKETS), strict=True)
-    db.executemany(FLIP, [change for change in changes if change[0] or change[1]])
-    return reduce(xor, flips)
-
-
-def _ids_of(db: sqlite3.Connection, merged: Merged) -> dict[bytes, int]:
-    """The numbers of the spaces of these commits; new ones that are written to get theirs."""
-    ids = ids_of(db, {key[0] for key in merged.cells} | {key[0] for key in merged.totals})
-    written = {key[0] for key, change in merged.cells.items() if change is not None}
-    for space in sorted(written - ids.keys()):
-        cursor = db.execute("INSERT INTO spaces (space) VALUES (?)", (space,))
-        assert cursor.lastrowid is not None
-        ids[space] = cursor.lastrowid
-    return ids
-
-
-def _write_totals(
-    db: sqlite3.Connection, ids: Mapping[bytes, int], merged: Merged, lsn: int
-) -> None:
-    """Write the totals of members with more than one counter slot; delete those of others."""
-    kept, gone = [], []
-    for (space, member), total in merged.totals.items():
-        if space not in ids:
-            continue
-        if total is not None and total[3] > 1:
-            kept.append((ids[space], member, *total, lsn))
-        elif space in merged.emptied:
-            gone.append((ids[space], member))
-    kept.sort(key=lambda row: row[:2])
-    db.executemany(PUT_TOTAL, kept)
-    db.executemany("DELETE FROM totals WHERE space = ? AND member = ?", gone)
 
 
 def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) -> None:
@@ -215,14 +144,6 @@ def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) ->
             " WHERE s.space = finals.space AND c.member = ?)",
             (prefix, above(prefix), member),
         )
-
-
-def forget_spaces(db: sqlite3.Connection, emptied: Iterable[bytes]) -> None:
-    """Delete those of these spaces that have no cells any more."""
-    for space, number in ids_of(db, emptied).items():
-        if not db.execute("SELECT 1 FROM cells WHERE space = ? LIMIT 1", (number,)).fetchone():
-            db.execute("DELETE FROM totals WHERE space = ?", (number,))
-            db.execute("DELETE FROM spaces WHERE space = ?", (space,))
 
 
 def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
@@ -312,6 +233,8 @@ def main(database: Path, ids: str) -> int:
             commits = (changes for segment in told for changes in segment.changes())
             with suppress(sqlite3.Error, StoreError):  # the agent looks at the tables, and tries it
                 flush(db, commits, told[0].boot)
+                checkpoint(db, "RESTART")
+                db.execute("PRAGMA shrink_memory")
             for segment in told:
                 os.close(segment.file)
             sys.stdout.write("\n")

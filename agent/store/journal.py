@@ -28,7 +28,7 @@ from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.lock import sync_file, sync_folder
 
 MAGIC = b"TALLYJNL"
-VERSION = 1
+VERSION = 2  # adds `Changes.dropped`; version 1 is read as it is
 _HEADER = struct.Struct(">8sBqqq")
 _RECORD = struct.Struct(">III")
 UNUSED = "-unused-"
@@ -64,6 +64,7 @@ class Changes(msgspec.Struct, array_like=True):
     deleted: cells that cease to exist.
     late: spaces of closed windows that changed. lifted: (member, board) of bans that ended.
     vv, seen, fences, cursors: what is new in them; forgotten: cursors that are not kept.
+    dropped: spaces that cease to exist, with all their cells and totals.
     """
 
     number: int
@@ -79,6 +80,7 @@ class Changes(msgspec.Struct, array_like=True):
     fences: dict[int, tuple[int, int]] = {}
     cursors: dict[int, tuple[str, int]] = {}
     forgotten: list[int] = []
+    dropped: list[bytes] = []
 
 
 encode = msgspec.msgpack.Encoder().encode

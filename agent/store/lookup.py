@@ -8,6 +8,8 @@ busy event loop: measured, 3 ms for what takes 30 µs alone, and 60 µs in this 
 from __future__ import annotations
 
 import sqlite3
+from binascii import unhexlify
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 from itertools import chain
@@ -21,11 +23,12 @@ from agent.crdt.slot import COUNTER_SLOTS_BEFORE, COUNTER_SLOTS_FROM
 from agent.crdt.total import Total, total_with
 from agent.errors import DamagedCell
 from agent.limits import INCARNATIONS_MAX, INT64_MAX, INT64_MIN, SLOT_BYTES_MAX
+from agent.store.runs import Runs
 
 # How many keys one statement looks up: few statements, all cached. What is left over at the end
 # goes in one, too, filled up with keys that do not exist: a statement costs a thread its turn.
-_BLOCKS = (1, 4, 16, 64, 256)
-_NOBODYS = (-1, b"", b"", b"")
+_BLOCKS = (1, 4, 16, 32, 64, 128, 256)
+_NOBODYS = (-1, 0, 0, 0)
 _rows_in = msgspec.json.Decoder(list[list[Any]]).decode
 
 
@@ -65,7 +68,7 @@ CELLS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
 MARKS = _lookup(_numbers("t", "print"), "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
 TOTALS = _lookup(_total("t"), "totals", _OF_MEMBER, "s", "m")
 COUNTERS = _lookup(
-    f"{_CELL}, {_total('o')}",
+    f"{_CELL}, iif(o.space IS NULL, NULL, json_array({_total('o')}))",
     "cells",
     f"{_OF_MEMBER} AND t.slot >= x'{COUNTER_SLOTS_FROM.hex()}'"
     f" AND t.slot < x'{COUNTER_SLOTS_BEFORE.hex()}'"
@@ -104,31 +107,44 @@ def above(prefix: bytes) -> bytes:
 
 
 def look_up(
-    db: sqlite3.Connection,
-    statements: dict[int, str],
-    ids: Mapping[bytes, int],
-    keys: Iterable[tuple[bytes, ...]],
-) -> Iterator[tuple[Any, list[Any]]]:
-    """(key, row) for each row that these statements find for the keys.
+    db: sqlite3.Connection, statements: dict[int, str], keys: Sequence[tuple[int | bytes, ...]]
+) -> Iterator[tuple[int, list[Any]]]:
+    """(index of the key, row) for each row that these statements find.
 
-    A row begins with the key's place in its block. Keys of spaces without an id find nothing.
+    A key starts with its run. A row starts with the key's position in its block.
     """
-    stored = [key for key in keys if key[0] in ids]
-    for start in range(0, len(stored), _BLOCKS[-1]):
-        part = stored[start : start + _BLOCKS[-1]]
-        block = next(size for size in _BLOCKS if size >= len(part))
-        values = [*chain.from_iterable([(ids[key[0]], *key[1:]) for key in part])]
-        values += _NOBODYS[: len(part[0])] * (block - len(part))
-        (found,) = db.execute(statements[block], values).fetchone()
-        for row in _rows_in(found):
-            yield part[row[0]], row
+    for start in range(0, len(keys), _BLOCKS[-1]):
+        part = keys[start : start + _BLOCKS[-1]]
+        block = _BLOCKS[bisect_left(_BLOCKS, len(part))]
+        values = [*chain.from_iterable(part), *_NOBODYS[: len(part[0])] * (block - len(part))]
+        (rows,) = db.execute(statements[block], values).fetchone()
+        for row in _rows_in(rows):
+            yield start + row[0], row
 
 
-def ids_of(db: sqlite3.Connection, spaces: Iterable[bytes]) -> dict[bytes, int]:
-    """The numbers of those spaces that are stored."""
-    find = "SELECT id FROM spaces WHERE space = ?"
-    found = {space: db.execute(find, (space,)).fetchone() for space in dict.fromkeys(spaces)}
-    return {space: row[0] for space, row in found.items() if row is not None}
+def look_up_members(
+    runs: Runs, statements: dict[int, str], members: Iterable[MemberKey]
+) -> list[tuple[MemberKey, list[Any]]]:
+    """(member, row) for each row that TOTALS or COUNTERS find."""
+    stored = [member for member in members if runs[member[0]]]
+    keys = [(runs[space][0], name) for space, name in stored]
+    return [(stored[at], row) for at, row in look_up(runs.db, statements, keys)]
+
+
+def fetch_all(
+    db: sqlite3.Connection, columns: str, source: str, values: Sequence[object] = ()
+) -> list[Any]:
+    """The rows of `SELECT columns source`, which are integers and blobs, in one step."""
+    query = f"SELECT {columns} {source}"
+    encoded = ", ".join(
+        f"CASE typeof({name}) WHEN 'integer' THEN {name} WHEN 'blob' THEN hex({name}) END"
+        for name in columns.split(", ")
+    )
+    aggregated = f"SELECT json_group_array(json_array({encoded})) FROM ({query})"  # noqa: S608 -- constants
+    (text,) = db.execute(aggregated, values).fetchone()
+    if "null" in text:  # a corrupt value of another type
+        return db.execute(query, values).fetchall()
+    return [[unhexlify(v) if type(v) is str else v for v in row] for row in _rows_in(text)]
 
 
 def cell_in(member: MemberKey, columns: Sequence[Any]) -> Row:
@@ -137,10 +153,9 @@ def cell_in(member: MemberKey, columns: Sequence[Any]) -> Row:
     Raises:
         DamagedCell: it does not hold what was written to it.
     """
-    _, slot, major, minor, body, inc, seq, mark, *_ = columns
-    return checked(
-        row_of((*member, bytes.fromhex(slot), major, minor, bytes.fromhex(body), inc, seq)), mark
-    )
+    slot, major, minor, body, inc, seq, mark = columns[1:8]
+    row = row_of((member[0], member[1], unhexlify(slot), major, minor, unhexlify(body), inc, seq))
+    return checked(row, mark)
 
 
 def checked(row: Row, mark: int) -> Row:

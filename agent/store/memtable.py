@@ -1,174 +1,278 @@
-"""Memtable: the newest values from the journal that the tables lack.
+"""Memtable: the changes of one journal segment, which the tables may not have yet.
 
-A memtable holds what the commits of one journal segment have changed. The newest takes the changes;
-older ones wait to be flushed. What is in none of them is in the tables. A deleted cell has a
-version without a row.
+Each change is one immutable `bytes` object, a packed `Version`, reachable by lsn and by key. That
+takes a third of the memory of Python tuples and is invisible to the garbage collector, so one flush
+covers more writes and rewrites fewer pages per write.
 
-Readers look at one state while the writer goes on, so a change keeps the version before it for as
-long as a view may see it: multi-version concurrency control, as databases do it. A `View` is a
-state with the memtables that were there.
+A version links to the one it replaced. A `View` follows these links past commits newer than itself,
+so readers see one state while the writer continues (multi-version concurrency control).
 """
 
 from __future__ import annotations
 
-import threading
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import chain, islice
+from itertools import chain, groupby, islice
 from typing import NamedTuple, TypeAlias
 
-from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
-from agent.crdt.slot import TALLIED_KINDS, Kind
+import msgspec
+
+from agent.crdt.cell import Key, MemberKey, Row, RowParts, SlotGroup, row_of
+from agent.crdt.slot import TALLIED_KINDS
 from agent.crdt.space import is_own
-from agent.crdt.total import Total
-from agent.replica.state import Outcome, State
+from agent.crdt.total import Total, total_with
+from agent.limits import INT64_MAX, INT64_MIN
+from agent.replica.state import State
+from agent.store.key_index import RECORD, is_key_prefix, key_prefix
+from agent.store.recent import Recent
 
-_RECORD = int(Kind.RECORD)
-_RECORDS = bytes([Kind.RECORD])
-# A cell's share of memory without its bytes, measured: its version, its row, and its places in the
-# dictionaries.
-CELL_BYTES = 500
+TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
+"""A total as stored: see `columns_of` in lookup.py."""
+
+# Memory overheads in CPython: of a version in the log, of a new member or slot in its dictionary,
+# and of the dictionary of a member with several slots.
+VERSION_BYTES, NAME_BYTES, SLOTS_BYTES = 50, 70, 200
+SORTED_MEMBERS = 8_192  # sorted at once, which holds the interpreter lock
+_TOTAL = b""  # in place of a slot: the newest version that carries the member's total
 
 
-class Version(NamedTuple):
-    """A value of a cell, as one commit made it.
+class Version(msgspec.Struct, array_like=True, gc=False):
+    """One change of a cell, of its member's total, or of both.
 
-    number: of the commit. lsn: of the change. row: None where the cell was deleted.
-    older: the version before it, where a view may still see that.
+    number: of the commit.
+    lsn: negative for changes that are not in the log: a deletion, or a total alone.
+    older, older_total: the lsn of the previous version of each in this memtable; 0 for none.
+    space: an index into the memtable's spaces.
     implied: whether the value follows from a record of the same commit.
+    columns: the total; None if the member has none, False if this version does not change it.
     """
 
     number: int
     lsn: int
-    row: Row | None
-    older: Version | None
+    older: int
+    older_total: int
+    space: int
+    member: bytes
+    slot: bytes
+    major: int
+    minor: int
+    body: bytes
+    inc: int
+    seq: int
     implied: bool
+    columns: TotalColumns | bool | None
+
+    def row(self, space: bytes) -> Row | None:
+        """The cell, or None if it was deleted."""
+        if self.lsn < 0:
+            return None
+        return row_of(
+            (space, self.member, self.slot, self.major, self.minor, self.body, self.inc, self.seq)
+        )
+
+    @property
+    def total(self) -> Total | None:
+        """The member's total."""
+        if not isinstance(self.columns, tuple):
+            return None
+        score, reached_ms, rose, slots = self.columns
+        return total_with((int(score), reached_ms, rose, slots))
 
 
-VersionParts: TypeAlias = tuple[int, int, Row | None, Version | None, bool]
-version_of: Callable[[VersionParts], Version] = partial(tuple.__new__, Version)
+_pack_into = msgspec.msgpack.Encoder().encode_into
+_unpack = msgspec.msgpack.Decoder(Version).decode
 
 
-class TotalVersion(NamedTuple):
-    """A member's total, as one commit made it; see Version."""
+class SpaceChanges:
+    """The newest versions in one space.
 
-    number: int
-    total: Total | None
-    older: TotalVersion | None
+    members: the version of a member's only changed slot, or its versions by slot.
+    names: the members in order of arrival.
+    record_suffixes: what follows the key in the slots of records, normally an incarnation.
+    """
 
+    __slots__ = ("_sorted", "index", "members", "names", "record_suffixes")
 
-total_version_of: Callable[[tuple[int, Total | None, TotalVersion | None]], TotalVersion]
-total_version_of = partial(tuple.__new__, TotalVersion)
+    def __init__(self, index: int) -> None:
+        self.index = index
+        self.members: dict[bytes, bytes | dict[bytes, bytes]] = {}
+        self.names: list[bytes] = []
+        self.record_suffixes: frozenset[bytes] = frozenset()
+        self._sorted: dict[int, list[bytes]] = {}
+
+    def slots(self, member: bytes) -> set[bytes]:
+        """A member's changed slots."""
+        held = self.members.get(member, ())
+        return ({_unpack(held).slot} if isinstance(held, bytes) else set(held)) - {_TOTAL}
+
+    def sorted_parts(self) -> Iterator[list[bytes]]:
+        """All members, as several sorted lists."""
+        count = len(self.names)
+        for start in range(0, count, SORTED_MEMBERS):
+            part = self._sorted.get(start, [])
+            if more := self.names[start + len(part) : min(count, start + SORTED_MEMBERS)]:
+                part = self._sorted[start] = sorted(part + more)
+            yield part
+
+    def newest(self, members: Iterable[bytes]) -> tuple[list[Version], list[Version]]:
+        """The newest versions of these members' cells, in slot order, and of their totals."""
+        cells: list[Version] = []
+        totals: list[Version] = []
+        for member in members:
+            held = self.members[member]
+            if isinstance(held, bytes):
+                version = _unpack(held)
+                if version.slot:
+                    cells.append(version)
+                if version.columns is not False:
+                    totals.append(version)
+            else:
+                for slot in sorted(held):
+                    (cells if slot else totals).append(_unpack(held[slot]))
+        return cells, totals
 
 
 class Memtable:
     """The changes of one journal segment. One thread writes; any may read.
 
-    log: the cells in the order of their changes, of which the first has the lsn `first`.
-    records: the idempotency records of each key.
-    lacks_records: whether some of them were deleted, from which values of cells follow.
-    late: as in journal.Changes.
-    bytes: about how much memory it takes.
+    log: the versions in order of their lsns, starting at `first`.
+    lacks_records: whether cells were deleted here from which implied values may follow.
+    emptied: spaces in which cells were deleted. late: as in journal.Changes.
+    dropped: spaces whose stored runs were dropped. dropped_runs: run -> the commit that did it.
+    size: approximate memory use in bytes.
     """
 
     def __init__(self) -> None:
-        self.cells: dict[Key, Version] = {}
-        self.totals: dict[MemberKey, TotalVersion] = {}
+        self.spaces: dict[bytes, SpaceChanges] = {}
         self.first = 0
-        self.log: list[Key] = []
-        self.records: dict[SlotGroup, list[Key]] = {}
+        self.log: list[bytes] = []
         self.lacks_records = False
         self.emptied: set[bytes] = set()
         self.late: set[bytes] = set()
-        self.bytes = 0
-        # For those who read in key order, made when they do.
-        self._keys: list[Key] = []
-        self._placed = 0
-        self._places: dict[bytes, dict[bytes, list[bytes]]] = {}
-        self._ordered: dict[bytes, list[bytes]] = {}
-        self._placing = threading.Lock()
+        self.dropped: set[bytes] = set()
+        self.dropped_runs: Mapping[int, int] = {}
+        self.size = 0
+        self._space_names: list[bytes] = []
+        self._unlogged: list[bytes] = []
 
-    def put(self, number: int, lsn: int, outcome: Outcome, seen: int) -> None:
-        """Take over what a commit changes.
-
-        Args:
-            number: of the commit; lsn: of the row before its first.
-            seen: the number of the newest commit that a view includes.
-        """
-        cells, log, rows = self.cells, self.log, outcome.rows
-        implied = outcome.implied
-        if not log:
+    def put(
+        self,
+        number: int,
+        lsn: int,
+        rows: Sequence[RowParts],
+        totals: Mapping[MemberKey, TotalColumns | None],
+        deleted: Collection[Key] = (),
+        implied: Container[Key] = (),
+    ) -> None:
+        """Add the changes of commit `number`; `lsn` precedes that of its first row."""
+        if not self.log:
             self.first = lsn + 1
-        size = CELL_BYTES * (len(rows) + len(outcome.deleted))
-        for row in rows:
-            lsn += 1
-            key = row[:3]
-            old = cells.get(key)
-            if old is None:
-                size += len(row[5])
-                self._enter(key)
-            elif old[0] > seen:
-                old = old[3]
-            cells[key] = version_of((number, lsn, row, old, key in implied))
-            log.append(key)
-        written = {row[:3] for row in rows} if outcome.deleted else set()
-        for row in outcome.deleted:
-            key = row[:3]
-            if key in written:
-                continue
-            old = cells.get(key)
-            if old is None:
-                self._enter(key)
-            elif old[0] > seen:
-                old = old[3]
-            cells[key] = version_of((number, 0, None, old, False))
-            self.emptied.add(key[0])
-        totals = self.totals
-        for member, total in outcome.totals.items():
-            before = totals.get(member)
-            if before is not None and before[0] > seen:
-                before = before[2]
-            totals[member] = total_version_of((number, total, before))
-        self.late.update(outcome.late)
-        self.bytes += size
+        pending = dict(totals)
+        self._add(number, enumerate(rows, lsn + 1), self.log, pending, implied)
+        if deleted or pending:
+            self.emptied.update([key[0] for key in deleted])
+            owners = pending.keys() - {key[:2] for key in deleted}
+            keys = enumerate([*deleted, *((*key, _TOTAL) for key in owners)], len(self._unlogged))
+            blanks = [(~index, (*key, 0, 0, b"", 0, 0)) for index, key in keys]
+            self._add(number, blanks, self._unlogged, pending, ())
 
-    def _enter(self, key: Key) -> None:
-        """Note a cell that this memtable did not have."""
-        self._keys.append(key)
-        if key[2][0] == _RECORD:
-            self.records.setdefault((key[0], key[1], key[2][:-8]), []).append(key)
+    def _add(
+        self,
+        number: int,
+        rows: Iterable[tuple[int, RowParts]],
+        log: list[bytes],
+        totals: dict[MemberKey, TotalColumns | None],
+        implied: Container[Key],
+    ) -> None:
+        """Add one version per row. A member's first row takes its total out of `totals`."""
+        spaces, buffer, size = self.spaces, bytearray(), 0
+        for lsn, (space, member, slot, major, minor, body, inc, seq) in rows:
+            changes = spaces.get(space) or self._add_space(space)
+            total = totals.pop((space, member), False)
+            if (
+                isinstance(total, tuple)
+                and type(score := total[0]) is int
+                and not INT64_MIN <= score <= INT64_MAX
+            ):
+                total = (b"%d" % score, *total[1:])
+            if slot and slot[0] == RECORD:
+                suffix = slot[len(key_prefix(slot)) :]
+                if suffix not in changes.record_suffixes:
+                    changes.record_suffixes |= {suffix}
+            version = Version(
+                number, lsn, 0, 0, changes.index, member, slot, major, minor, body, inc, seq,
+                (space, member, slot) in implied, total,
+            )  # fmt: skip
+            held = changes.members.get(member)
+            slots = None if held is None else self._link(version, held)
+            _pack_into(version, buffer)
+            packed = bytes(buffer)  # `encode` would keep its spare capacity
+            log.append(packed)
+            size += len(packed) + VERSION_BYTES
+            if slots is not None:
+                slots[slot] = packed
+                if total is not False:
+                    slots[_TOTAL] = packed
+            changes.members[member] = slots or packed
+            if held is None:
+                changes.names.append(member)
+                size += NAME_BYTES + len(member)
+        self.size += size
 
-    def places(self) -> dict[bytes, dict[bytes, list[bytes]]]:
-        """By space and member, the slots that have changed."""
-        keys, places = self._keys, self._places
-        with self._placing:
-            for at in range(self._placed, len(keys)):
-                space, member, slot = keys[at]
-                places.setdefault(space, {}).setdefault(member, []).append(slot)
-                self._placed = at + 1
-        return places
+    def _add_space(self, space: bytes) -> SpaceChanges:
+        changes = self.spaces[space] = SpaceChanges(len(self._space_names))
+        self._space_names.append(space)
+        self.size += 4 * SLOTS_BYTES
+        return changes
 
-    def first_in(self, space: bytes) -> Key | None:
-        """The cell of a space that was the first to change."""
-        places = self.places()
-        with self._placing:  # another thread may enter the next member
-            for member, slots in places.get(space, {}).items():
-                return space, member, slots[0]
-        return None
+    def _link(self, new: Version, held: bytes | dict[bytes, bytes]) -> dict[bytes, bytes] | None:
+        """Link a version to those it replaces. Returns the member's slots, unless one suffices."""
+        if isinstance(held, bytes):
+            old = _unpack(held)
+            had_total = old.columns is not False
+            if old.slot == new.slot and (new.columns is not False or not had_total):
+                new.older, new.older_total = old.lsn, old.lsn if had_total else 0
+                return None
+            held = {old.slot: held, _TOTAL: held} if had_total else {old.slot: held}
+            self.size += SLOTS_BYTES + len(old.slot)
+        if new.slot in held:
+            new.older = _unpack(held[new.slot]).lsn
+        else:
+            self.size += NAME_BYTES + len(new.slot)
+        if _TOTAL in held:
+            new.older_total = _unpack(held[_TOTAL]).lsn
+        return held
 
-    def members(self, space: bytes) -> list[bytes]:
-        """The members of a space that have changed, in order."""
-        known = self.places().get(space)
-        if known is None:
-            return []
-        ordered = self._ordered.get(space, [])
-        if len(ordered) != len(known):
-            names = list(known)  # the order in which they came: new ones are at the end
-            ordered = sorted(ordered + names[len(ordered) :])
-            self._ordered[space] = ordered
-        return ordered
+    def drop(self, spaces: Iterable[bytes]) -> None:
+        """Discard everything in these spaces so far, here and in the tables."""
+        for space in spaces:
+            self.dropped.add(space)
+            self.spaces.pop(space, None)
+
+    def find(self, space: bytes, member: bytes, slot: bytes, number: int) -> Version | None:
+        """The version of a cell as of a commit; of the member's total for an empty slot."""
+        changes = self.spaces.get(space)
+        held = None if changes is None else changes.members.get(member)
+        if isinstance(held, dict):
+            held = held.get(slot)
+        if held is None:
+            return None
+        version = _unpack(held)
+        if version.slot != slot if slot else version.columns is False:
+            return None
+        while version.number > number:
+            lsn = version.older if slot else version.older_total
+            if not lsn:
+                return None
+            version = _unpack(self.log[lsn - self.first] if lsn > 0 else self._unlogged[~lsn])
+        return version
+
+    def logged(self, after: int, upto: int) -> Iterator[Key]:
+        """The cells that changed in a range of lsns, which starts in this memtable."""
+        for index in range(after + 1 - self.first, min(upto + 1 - self.first, len(self.log))):
+            version = _unpack(self.log[index])
+            yield self._space_names[version.space], version.member, version.slot
 
 
 class View(NamedTuple):
@@ -181,75 +285,73 @@ class View(NamedTuple):
     number: int
     cells: int
     memtables: tuple[Memtable, ...] = ()
+    recent: Recent = Recent()
 
     def cell(self, key: Key) -> Version | None:
         """The version of a cell; None: the tables have it."""
+        space, member, slot = key
         for memtable in self.memtables:
-            version = memtable.cells.get(key)
-            while version is not None and version[0] > self.number:
-                version = version[3]
-            if version is not None:
+            if version := memtable.find(space, member, slot, self.number):
                 return version
         return None
 
-    def total(self, member: MemberKey) -> TotalVersion | None:
-        """The total of a member; None: the tables have it."""
-        for memtable in self.memtables:
-            version = memtable.totals.get(member)
-            while version is not None and version[0] > self.number:
-                version = version[2]
-            if version is not None:
-                return version
-        return None
+    def total(self, member: MemberKey) -> Version | None:
+        """The version with a member's total; None: the tables have it."""
+        return self.cell((*member, _TOTAL))
+
+    def changes_in(self, space: bytes) -> list[SpaceChanges]:
+        """The changes of a space in each memtable, including those newer than this view."""
+        return [memtable.spaces[space] for memtable in self.memtables if space in memtable.spaces]
 
     def slots(self, space: bytes, member: bytes) -> set[bytes]:
         """The slots of a member that may have changed."""
-        slots: set[bytes] = set()
-        for memtable in self.memtables:
-            slots.update(memtable.places().get(space, {}).get(member, ()))
-        return slots
+        return {slot for changes in self.changes_in(space) for slot in changes.slots(member)}
 
-    def versions_of(self, group: SlotGroup) -> list[tuple[Key, Version]]:
-        """The versions of the cells in a group of slots that have changed."""
+    def versions_of(self, group: SlotGroup) -> list[Version]:
+        """The versions of the changed cells in a group of slots."""
         space, member, prefix = group
-        known = [memtable.records.get(group) for memtable in self.memtables]
-        if any(known):
-            keys = {key for keys in known if keys for key in keys}
-        elif prefix[:1] == _RECORDS and len(prefix) == 3 + int.from_bytes(prefix[1:3]):
-            return []  # of one key: a member may have very many others
+        if is_key_prefix(prefix):  # a member may have very many other keys
+            changed = self.changes_in(space)
+            slots = {prefix + suffix for changes in changed for suffix in changes.record_suffixes}
         else:
-            slots = self.slots(space, member)
-            keys = {(space, member, slot) for slot in slots if slot.startswith(prefix)}
-        versions = ((key, self.cell(key)) for key in keys)
-        return [(key, version) for key, version in versions if version is not None]
+            slots = {slot for slot in self.slots(space, member) if slot.startswith(prefix)}
+        return [version for slot in slots if (version := self.cell((space, member, slot)))]
 
-    def members(self, space: bytes, after: bytes) -> Iterator[bytes]:
-        """The members of a space that may have changed, in order, from `after` on."""
-        lists = [memtable.members(space) for memtable in self.memtables]
-        parts = [_from(names, after) for names in lists if names]
-        last = None
-        for name in parts[0] if len(parts) == 1 else merge(*parts):
-            if name != last:
-                yield name
-            last = name
+    def members(self, space: bytes, first: bytes) -> Iterator[bytes]:
+        """The members of a space that may have changed, in order, from `first` on."""
+        parts = [
+            map(part.__getitem__, range(bisect_left(part, first), len(part)))
+            for changes in self.changes_in(space)
+            for part in changes.sorted_parts()
+        ]
+        return (name for name, _ in groupby(merge(*parts)))
 
     def spaces(self) -> set[bytes]:
         """The spaces in which cells may have changed."""
-        return set(chain.from_iterable(list(memtable.places()) for memtable in self.memtables))
+        return set(chain.from_iterable(memtable.spaces.copy() for memtable in self.memtables))
 
     def has_cell(self, space: bytes) -> bool:
-        """Whether a space has one of the cells that were the first to change there."""
-        keys = [memtable.first_in(space) for memtable in self.memtables]
-        versions = [self.cell(key) for key in keys if key is not None]
-        return any(version is not None and version.row is not None for version in versions)
+        """Whether a member that was first to change in a space has a cell: a quick test."""
+        versions = (
+            self.cell((space, member, slot))
+            for changes in self.changes_in(space)
+            for member in changes.names[:1]
+            for slot in changes.slots(member)
+        )
+        return any(version is not None and version.lsn > 0 for version in versions)
 
     def emptied(self) -> set[bytes]:
         """The spaces in which cells may have been deleted."""
-        return set(chain.from_iterable(list(memtable.emptied) for memtable in self.memtables))
+        return set(chain.from_iterable(each.emptied | each.dropped for each in self.memtables))
+
+    def dropped_runs(self) -> set[int]:
+        """The runs that no longer count, although the tables may still list them."""
+        drops = chain.from_iterable(each.dropped_runs.items() for each in self.memtables)
+        return {run for run, number in drops if number <= self.number}
 
     def late(self) -> set[bytes]:
         """The closed windows that may have changed."""
-        return set(chain.from_iterable(list(memtable.late) for memtable in self.memtables))
+        return set(chain.from_iterable(memtable.late.copy() for memtable in self.memtables))
 
     def changes_after(
         self, lsn: int, limit: int
@@ -262,13 +364,13 @@ class View(NamedTuple):
             return None
         changes: list[tuple[int, Row | None, Total | None]] = []
         for at, key, version in islice(self.log_after(lsn), limit):
-            row = None if version is None else version[2]
+            row = None if version is None else version.row(key[0])
             total: Total | None = None
             if row is not None and key[2][0] in TALLIED_KINDS and not is_own(key[0]):
                 known = self.total(key[:2])
                 if known is None:
                     return None
-                total = known[1]
+                total = known.total
             changes.append((at, row, total))
         return changes
 
@@ -280,16 +382,9 @@ class View(NamedTuple):
     def log_after(self, lsn: int) -> Iterator[tuple[int, Key, Version | None]]:
         """The changes above an lsn: each with the version that it made, None if superseded."""
         for memtable in reversed(self.memtables):
-            first, log = memtable.first, memtable.log
-            upto = min(self.state.lsn, first + len(log) - 1)
-            for number in range(max(lsn + 1, first), upto + 1):
-                key = log[number - first]
+            if not memtable.log:
+                continue
+            after = max(lsn, memtable.first - 1)
+            for at, key in enumerate(memtable.logged(after, self.state.lsn), after + 1):
                 version = self.cell(key)
-                current = version is not None and version[1] == number
-                yield number, key, version if current else None
-
-
-def _from(names: list[bytes], first: bytes) -> Iterator[bytes]:
-    """The names of an ordered list from one on."""
-    for at in range(bisect_left(names, first), len(names)):
-        yield names[at]
+                yield at, key, version if version is not None and version.lsn == at else None

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sqlite3
 
-from agent.crdt.cell import Key, Row, row_of
-from agent.crdt.fingerprint import Stored, bucket_of, fingerprint, is_intact
+from agent.crdt.cell import Row
+from agent.crdt.fingerprint import Stored, fingerprint, is_intact
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import is_own
 from agent.replica.received import Correction
-from agent.store.flush import FLIP, forget_spaces
 from agent.store.lookup import PUT_TOTAL, columns_of
+from agent.store.runs import Runs, Sums, add_sums, add_to_root, forget_empty
+from agent.store.tables import find_cell
 from agent.store.total_fold import add_up
 
 _CELLS_OF = "SELECT slot, major, minor, body FROM cells WHERE space = ? AND member = ?"
@@ -38,73 +39,54 @@ def flips_of(row: Row, before: tuple[Row, int] | None) -> int | None:
     return 0 if stands.value == row.value else mark ^ stored
 
 
-def mend_cell(db: sqlite3.Connection, space: int, row: Row) -> bool:
+def mend_cell(db: sqlite3.Connection, row: Row) -> bool:
     """Replace a cell by a row, as a change of the log; within a transaction.
 
     Returns whether anything was changed.
     """
     mark = fingerprint(row)
-    flips = flips_of(row, _stored(db, space, row.key))
-    if flips is None:
+    stored = find_cell(Runs(db), row.key)
+    if stored is None or (flips := flips_of(row, stored[1:])) is None:
         return False
-    db.execute(
-        "UPDATE state SET lsn = lsn + 1, root = ~(root & ?1) & (root | ?1)",
-        (flips,),
-    )
+    run = stored[0]
+    db.execute("UPDATE state SET lsn = lsn + 1")
     lsn = db.execute("SELECT lsn FROM state").fetchone()[0]
     db.execute(
-        "REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", (space, *row[1:], lsn, mark)
+        "REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", (run, *row[1:], lsn, mark)
     )
-    db.execute(FLIP, (flips, 0, bucket_of(row.key)))
+    add_sums(db, run, Sums(flips))
     if row.slot[0] in TALLIED_KINDS and not is_own(row.space):
-        _add_up(db, space, row.member, lsn)
+        _add_up(db, run, row.member, lsn)
     return True
 
 
-def correct(db: sqlite3.Connection, ids: dict[bytes, int], correction: Correction) -> None:
+def correct(db: sqlite3.Connection, correction: Correction) -> None:
     """Correct sums within a transaction, by adding differences: cells may have changed meanwhile.
 
     Members whose total is added up anew get a new entry in the log, for its readers.
     """
-    db.executemany(FLIP, [(*change, bucket) for bucket, change in correction.buckets.items()])
-    db.execute(
-        "UPDATE state SET cells = cells + ?1, root = ~(root & ?2) & (root | ?2),"
-        " facts = facts + ?3",
-        (correction.cells, correction.flips, correction.records),
-    )
+    for number, change in correction.runs.items():
+        add_sums(db, number, change)
+    add_to_root(db, Sums(correction.flips, correction.cells, correction.records))
+    runs = Runs(db)
     for space, member in correction.members:
-        if space in ids:
-            _tell(db, ids[space], member)
+        if run := runs.first(space):
+            _tell(db, run, member)
     for key in correction.dropped:
-        if key[0] in ids:
-            _drop(db, ids[key[0]], key)
-    forget_spaces(db, {key[0] for key in correction.dropped})
+        if stored := find_cell(runs, key):
+            _drop(db, *stored)
+    forget_empty(db, {key[0] for key in correction.dropped})
 
 
-def _drop(db: sqlite3.Connection, space: int, key: Key) -> None:
+def _drop(db: sqlite3.Connection, run: int, row: Row, mark: int) -> None:
     """Delete a cell if it is still damaged; its member's total gets a new entry in the log."""
-    stored = _stored(db, space, key)
-    if stored is None or is_intact(Stored(*stored, 0)):
+    if is_intact(Stored(row, mark, 0)):
         return
-    flips = stored[1] if type(stored[1]) is int else 0  # else a recount finds the sums wrong
-    db.execute("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", (space, *key[1:]))
-    db.execute(FLIP, (flips, -1, bucket_of(key)))
-    db.execute(
-        "UPDATE state SET cells = cells - 1, facts = facts - ?1, root = ~(root & ?2) & (root | ?2)",
-        (key[2][:1] == bytes([Kind.RECORD]), flips),
-    )
-    if key[2][:1] and key[2][0] in TALLIED_KINDS and not is_own(key[0]):
-        _tell(db, space, key[1])
-
-
-def _stored(db: sqlite3.Connection, space: int, key: Key) -> tuple[Row, int] | None:
-    """A cell as it stands in the tables, and the fingerprint beside it."""
-    found = db.execute(
-        "SELECT major, minor, body, inc, seq, print FROM cells"
-        " WHERE space = ? AND member = ? AND slot = ?",
-        (space, *key[1:]),
-    ).fetchone()
-    return None if found is None else (row_of((*key, *found[:5])), found[5])
+    flips = mark if type(mark) is int else 0  # else a recount finds the sums wrong
+    db.execute("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", (run, *row[1:3]))
+    add_sums(db, run, Sums(flips, -1, -(row.slot[:1] == bytes([Kind.RECORD]))))
+    if row.slot[:1] and row.slot[0] in TALLIED_KINDS and not is_own(row.space):
+        _tell(db, run, row.member)
 
 
 def _tell(db: sqlite3.Connection, space: int, member: bytes) -> None:

@@ -77,6 +77,17 @@ class Readers:
         """
         await self._on_tables(self.store.flush)
 
+    async def sweep(self) -> None:
+        """Flush, then delete the rows of all spaces dropped so far, in slices between flushes.
+
+        Raises:
+            StoreError: some rows may remain.
+        """
+        await self.flush()
+        left = await self._on_tables(self.store.sweep)
+        while left:
+            left &= await self._on_tables(self.store.sweep)
+
     async def tables_written(self) -> None:
         """Return when whatever writes the tables now, such as a flush, has ended."""
         await asyncio.wrap_future(self.store.tables_written())
@@ -109,6 +120,7 @@ class Readers:
             before, number = number, self.store.view.number
             if number == before or next(looks) % LOOKS_MAX == 0:
                 await self.flush()
+                await self._on_tables(self.store.sweep)
             return every_s
 
         await BackgroundLoop("flush", look, retry_s=every_s).run(every_s)

@@ -3,7 +3,9 @@
     state    one row: who this agent is, and the numbers that must never repeat;
              commits = the newest one of the journal (journal.py) that is in these tables;
              0 before the first process that has a journal
-    spaces   space bytes <-> a small integer, so that keys stay short
+    spaces   one row per run of a space (runs.py): its id, which keeps keys short, and its sums
+    run_keys the hashes of the idempotency keys in a run: key_index.py
+    garbage  dropped runs whose rows are still to be deleted
     cells    the replicated state, by key; lsn = the local change that made this value,
              print = its fingerprint, so that a value that decays is found.
              Its index `log` has the cells in the order of their changes
@@ -12,7 +14,6 @@
     seen     incarnation -> the greatest seq of any row that was here, claimed or not
     fences   incarnation -> its newest known process
     cursors  how far each log of a peer has been read
-    buckets  1024 sums of the cells' fingerprints, kept with every change
     finals   complete copies of windows' standings, by their hash: finals.py
     final_chunks  their rows, a thousand in one
 
@@ -22,13 +23,17 @@ tallyring.db cells` inspect a file that is in use.
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agent.crdt.fingerprint import BUCKETS, bucket_of, fingerprint
+from agent.crdt.fingerprint import fingerprint
 from agent.errors import StoreError
+from agent.store.archive import Progress, in_silence
+from agent.store.key_index import rebuild_hashes
+from agent.store.runs import Sums, counted_sums
 
 if TYPE_CHECKING:
     import sqlite_utils
@@ -36,7 +41,9 @@ if TYPE_CHECKING:
 APPLICATION_ID = 0x544C5247  # "TLRG", in the file's header
 MIGRATIONS = "tallyring"  # their name in `_sqlite_migrations`
 PAGE_BYTES = 4096  # measured against 1024: see docs/adr/0005-sqlite-settings.md
-CACHE_KIB = 16 * 1024  # of each connection: the writer, and one for each reader
+CACHE_KIB = 4 * 1024  # per connection; the operating system caches the rest
+FLUSH_CACHE_KIB = 192 * 1024  # for the lsn index, which a flush updates in random order
+CHECKPOINT_WAIT_MS = 1_000  # for readers of older pages
 WAL_PAGES = 4000  # checkpoint when the WAL holds this many pages: 16 MiB
 BUSY_MS = 60_000
 SQLITE_MIN = (3, 34)
@@ -124,17 +131,36 @@ INSERT INTO state SELECT id, ring, agent, region, inc, log, boot, seq, lsn, hlc,
     nonce, clean, burnt, root, complete, facts, 0 FROM old_state;
 DROP TABLE old_state
 """,
+    # A space may have several runs, each with its own sums. No cell moves.
+    "runs": """
+ALTER TABLE spaces RENAME TO old_spaces;
+CREATE TABLE spaces (
+    id INTEGER PRIMARY KEY AUTOINCREMENT, space BLOB NOT NULL, print INTEGER NOT NULL DEFAULT 0,
+    cells INTEGER NOT NULL DEFAULT 0, records INTEGER NOT NULL DEFAULT 0
+);
+INSERT INTO spaces (id, space) SELECT id, space FROM old_spaces;
+DROP TABLE old_spaces;
+DROP TABLE buckets;
+CREATE INDEX runs ON spaces (space);
+CREATE TABLE run_keys (run INTEGER PRIMARY KEY, checksum INTEGER NOT NULL, hashes BLOB NOT NULL);
+CREATE TABLE garbage (run INTEGER PRIMARY KEY)
+""",
 }
 
 
-def upgrade(db: sqlite_utils.Database, version: str) -> None:
+def upgrade(db: sqlite_utils.Database, version: str, progress: Progress = in_silence) -> None:
     """Run one migration, within a transaction."""
     connection = db.conn
     assert connection is not None
+    progress(version, 0, 1)
     for statement in VERSIONS[version].split(";"):
         connection.execute(statement)
     if version == "identity_and_fingerprints":
         _add_fingerprints(connection)
+    elif version == "runs":
+        # The root is kept, so a recount still notices cells that were lost before the upgrade.
+        summarize_runs(connection, progress)
+    progress(version, 1, 1)
 
 
 def _add_fingerprints(connection: sqlite3.Connection) -> None:
@@ -143,32 +169,30 @@ def _add_fingerprints(connection: sqlite3.Connection) -> None:
         "UPDATE cells SET print = fingerprint("
         "(SELECT space FROM spaces WHERE id = cells.space), member, slot, major, minor, body)"
     )
-    connection.executemany("INSERT INTO buckets VALUES (?, 0, 0)", [(i,) for i in range(BUCKETS)])
-    put_sums(connection)
-
-
-def put_sums(connection: sqlite3.Connection) -> None:
-    """Count the cells, and sum their fingerprints up, within a transaction."""
-    sums = [[0, 0] for _ in range(BUCKETS)]
-    for space, member, slot, mark in connection.execute(
-        "SELECT s.space, c.member, c.slot, c.print"
-        " FROM cells AS c JOIN spaces AS s ON s.id = c.space"
-    ):
-        bucket = sums[bucket_of((space, member, slot))]
-        bucket[0] ^= mark
-        bucket[1] += 1
     root = 0
-    for bucket in sums:
-        root ^= bucket[0]
-    connection.executemany(
-        "UPDATE buckets SET print = ?, cells = ? WHERE id = ?",
-        [(*bucket, i) for i, bucket in enumerate(sums)],
-    )
-    cells = sum(bucket[1] for bucket in sums)
-    connection.execute("UPDATE state SET root = ?, cells = ?", (root, cells))
+    for (mark,) in connection.execute("SELECT print FROM cells"):
+        root ^= mark
+    connection.execute("UPDATE state SET root = ?, cells = (SELECT count(*) FROM cells)", (root,))
 
 
-def open_writer(path: Path) -> sqlite3.Connection:
+def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silence) -> Sums:
+    """Compute and store the sums and key hashes of every run; returns the sums of all."""
+    (cells,) = connection.execute("SELECT ifnull(max(cells + 0), 0) FROM state").fetchone()
+    connection.execute("DELETE FROM run_keys")
+    whole = Sums()
+    for (run,) in connection.execute("SELECT id FROM spaces").fetchall():
+        sums = counted_sums(connection, run)
+        connection.execute(
+            "UPDATE spaces SET print = ?, cells = ?, records = ? WHERE id = ?", (*sums, run)
+        )
+        if sums.records:
+            rebuild_hashes(connection, run)
+        whole = whole.plus(sums)
+        progress("runs", whole.cells, max(cells, whole.cells) + 1)
+    return whole
+
+
+def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connection:
     """A connection that writes the tables. Creates and migrates the file.
 
     Raises:
@@ -186,7 +210,9 @@ def open_writer(path: Path) -> sqlite3.Connection:
             _set_up(connection)
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             if len(versions) < len(VERSIONS):
-                _migrate(connection)
+                if versions:
+                    _check_room(path, versions)
+                _migrate(connection, progress if versions else in_silence)
             if what := _misread(connection):
                 raise StoreError(f"{path}: is corrupt ({what}): {ELSEWHERE}")
             on_failure.pop_all()
@@ -215,7 +241,20 @@ def open_flusher(path: Path) -> sqlite3.Connection:
     )
     connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
     _set_up(connection)
+    connection.execute(f"PRAGMA cache_size = -{FLUSH_CACHE_KIB}")
     return connection
+
+
+def checkpoint(connection: sqlite3.Connection, mode: str) -> bool:
+    """Empty the write-ahead log, waiting briefly for readers; returns whether that succeeded.
+
+    Automatic checkpoints never wait, so under continuous reads they let the log grow.
+    """
+    connection.execute(f"PRAGMA busy_timeout = {CHECKPOINT_WAIT_MS}")
+    try:
+        return not connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()[0]
+    finally:
+        connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
 
 
 def _set_up(connection: sqlite3.Connection) -> None:
@@ -232,12 +271,11 @@ def _set_up(connection: sqlite3.Connection) -> None:
 TEXTS = {"state": "burnt", "cursors": "agent"}
 NUMBERS = {
     "state": "inc log boot nonce clean seq lsn hlc cells root complete facts commits",
-    "spaces": "id",
+    "spaces": "id print cells records",
     "vv": "inc seq",
     "cursors": "log lsn",
     "seen": "inc seq",
     "fences": "inc boot nonce",
-    "buckets": "id print cells",
 }
 
 
@@ -317,10 +355,24 @@ def _versions_of(connection: sqlite3.Connection, path: Path) -> set[str]:
     return versions
 
 
-def _migrate(connection: sqlite3.Connection) -> None:
+def _check_room(path: Path, versions: set[str]) -> None:
+    """Raise StoreError unless the disk has room for the pending migrations."""
+    size = path.stat().st_size
+    # Key hashes take 4 bytes per record of over 100, in the write-ahead log and again in the file.
+    # Earlier migrations write an index of all cells.
+    needed = 2**20 + (size // 10 if "journal" in versions else size)
+    free = shutil.disk_usage(path.parent).free
+    if free < needed:
+        raise StoreError(
+            f"{path}: the upgrade needs {needed} bytes of free disk space, but only {free} are"
+            " available; no data was changed"
+        )
+
+
+def _migrate(connection: sqlite3.Connection, progress: Progress) -> None:
     import sqlite_utils  # noqa: PLC0415 -- it takes longer than the backup of a small file
 
     migrations = sqlite_utils.Migrations(MIGRATIONS)
     for version in VERSIONS:
-        migrations(name=version)(lambda db, version=version: upgrade(db, version))
+        migrations(name=version)(lambda db, version=version: upgrade(db, version, progress))
     migrations.apply(sqlite_utils.Database(connection))

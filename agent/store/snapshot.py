@@ -34,19 +34,21 @@ from agent.errors import DamagedCell
 from agent.replica.exchange import Boot, Reading
 from agent.replica.membership import Ring, unpack_retirement
 from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
+from agent.store.key_index import KeyIndex
 from agent.store.lookup import (
     CELLS,
     COUNTERS,
     TOTALS,
     above,
     checked,
-    ids_of,
     look_up,
+    look_up_members,
     newest_of,
     total_in,
 )
 from agent.store.memtable import Version, View
-from agent.store.tables import Cell, Tables
+from agent.store.runs import Runs
+from agent.store.tables import Cell, Tables, find_cell
 from agent.store.total_fold import add_up
 from agent.store.working_set import load
 
@@ -62,18 +64,17 @@ _KEPT = "SELECT member, score, reached_ms, rose, slots FROM totals WHERE space =
 COUNTED_AT_ONCE = 250  # members in one statement
 
 
-class _Spaces(dict[int, bytes]):
-    """Spaces by their ids, as they are asked for: a part of the log names few of them."""
+class _Spaces(dict[int, bytes | None]):
+    """The space of each run, read on first use; None for a dropped run."""
 
-    def __init__(self, db: sqlite3.Connection) -> None:
+    def __init__(self, runs: Runs) -> None:
         super().__init__()
-        self._db = db
+        self._runs = runs
 
-    def __missing__(self, key: int) -> bytes:
-        row = self._db.execute("SELECT space FROM spaces WHERE id = ?", (key,)).fetchone()
-        space: bytes = row[0]
-        self[key] = space
-        return space
+    def __missing__(self, run: int) -> bytes | None:
+        row = self._runs.db.execute("SELECT space FROM spaces WHERE id = ?", (run,)).fetchone()
+        self[run] = None if row is None or run in self._runs.dropped else row[0]
+        return self[run]
 
 
 def _is_superseded(newest: Version | None, lsn: int) -> bool:
@@ -88,8 +89,14 @@ class SqliteSnapshot(Tables):
         view: the state, and what the tables may lack of it; by default that of the tables.
     """
 
-    def __init__(self, connection: sqlite3.Connection, view: View | None = None) -> None:
-        super().__init__(connection)
+    def __init__(
+        self,
+        connection: sqlite3.Connection,
+        view: View | None = None,
+        index: KeyIndex | None = None,
+    ) -> None:
+        super().__init__(connection, () if view is None else view.dropped_runs())
+        self._index = index
         self._tables_lsn: int
         self._tables_lsn, commits, root = connection.execute(
             "SELECT lsn, commits, root FROM state"
@@ -113,11 +120,6 @@ class SqliteSnapshot(Tables):
         """The version vector of this state, as far as a message holds it."""
         return newest_of(self.state.vv, self.state.inc)
 
-    @property
-    def cells_kept(self) -> int:
-        """How many cells there are, as kept with each change."""
-        return self._view.cells
-
     def read_to(self, log: int) -> int | None:
         """How far a peer's log was read; None if not at all."""
         reading = self.state.cursors.get(log)
@@ -126,10 +128,6 @@ class SqliteSnapshot(Tables):
     def collects(self, space: bytes) -> bool:
         """Whether a space is collected: the rest of it is being deleted."""
         return self.state.marks.collects(space)
-
-    def buckets(self) -> list[tuple[int, int]]:
-        """(fingerprint, cells) of every bucket, as kept in the tables."""
-        return list(self._db.execute("SELECT print, cells FROM buckets ORDER BY id"))
 
     # --- the log --------------------------------------------------------------------------------
 
@@ -143,32 +141,41 @@ class SqliteSnapshot(Tables):
 
     def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """As `log_after`, without cells whose values follow from records that peers get."""
+        if (news := self._view.recent.news_after(lsn, limit)) is not None:
+            yield from news
+            return
         omits = not any(memtable.lacks_records for memtable in self._view.memtables)
         for at, row, is_implied in self._log(lsn, limit):
             yield at, None if omits and is_implied else row
 
     def _log(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, bool]]:
         """As `log_after`, each with whether its value follows from a record."""
-        spaces, found = _Spaces(self._db), 0
-        for at, space, *rest, mark in (
-            self._db.execute(_LOG, (lsn, limit)) if self._old(lsn) else ()
-        ):
+        spaces, found = _Spaces(self._runs), 0
+        for at, run, *rest, mark in self._db.execute(_LOG, (lsn, limit)) if self._old(lsn) else ():
             found += 1
-            row = checked(row_of((spaces[space], *rest)), mark)
+            if (space := spaces[run]) is None:
+                yield at, None, False
+                continue
+            row = checked(row_of((space, *rest)), mark)
             version = self._view.cell(row[:3])
             is_implied = version is not None and version.implied
             yield at, None if _is_superseded(version, at) else row, is_implied
-        for at, _, version in islice(
+        for at, key, version in islice(
             self._view.log_after(max(lsn, self._tables_lsn)), limit - found
         ):
-            yield (at, None, False) if version is None else (at, version.row, version.implied)
+            yield (
+                (at, None, False) if version is None else (at, version.row(key[0]), version.implied)
+            )
 
     def changes_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, Total | None]]:
         """As `log_after`, with the member's total for cells of tallied kinds."""
-        spaces, found = _Spaces(self._db), 0
-        for at, space, *rest in self._db.execute(_CHANGES, (lsn, limit)) if self._old(lsn) else ():
+        spaces, found = _Spaces(self._runs), 0
+        for at, run, *rest in self._db.execute(_CHANGES, (lsn, limit)) if self._old(lsn) else ():
             found += 1
-            row = row_of((spaces[space], *rest[:7]))
+            if (space := spaces[run]) is None:
+                yield at, None, None
+                continue
+            row = row_of((space, *rest[:7]))
             kind = row[2][0]
             newer = self._view.total(row[:2])
             if _is_superseded(self._view.cell(row[:3]), at) or not is_row(row):
@@ -178,7 +185,7 @@ class SqliteSnapshot(Tables):
             elif newer is not None:
                 yield at, row, newer.total
             elif rest[7] is not None:
-                total = _intact(rest[7:])
+                total = intact_total(rest[7:])
                 yield at, None if total is None else row, total
             elif kind in COUNTER_KINDS:  # its only tallied cell: see agent.crdt.total.Total
                 yield at, row, contribution(kind, row[3:6])
@@ -186,12 +193,14 @@ class SqliteSnapshot(Tables):
                 yield at, row, None
         newer_log = self._view.log_after(max(lsn, self._tables_lsn))
         for at, key, version in islice(newer_log, limit - found):
-            if version is None or version.row is None:
+            if version is None:
                 yield at, None, None
             elif key[2][0] in TALLIED_KINDS and not is_own(key[0]):
-                yield at, version.row, self.totals_of([key[:2]]).get(key[:2])
+                newer = self._view.total(key[:2])
+                total = newer.total if newer else self.totals_of([key[:2]]).get(key[:2])
+                yield at, version.row(key[0]), total
             else:
-                yield at, version.row, None
+                yield at, version.row(key[0]), None
 
     def _old(self, lsn: int) -> bool:
         return lsn < self._tables_lsn
@@ -248,7 +257,8 @@ class SqliteSnapshot(Tables):
     ) -> Iterator[tuple[tuple[bytes, bytes], Cell | None]]:
         """What has changed of these cells since the tables; None for a deleted one."""
         view = self._view
-        for member in view.members(space, first[0]) if view.memtables else ():
+        is_one_member = before is not None and before <= (first[0] + b"\0", b"")
+        for member in first[:1] if is_one_member else view.members(space, first[0]):
             if before is not None and member > before[0]:
                 return
             for slot in sorted(view.slots(space, member)):
@@ -257,7 +267,7 @@ class SqliteSnapshot(Tables):
                     continue
                 version = view.cell((space, member, slot))
                 if version is not None:
-                    row = version.row
+                    row = version.row(space)
                     yield place, None if row is None else (*row[1:], 0, version.lsn)
 
     def keys_in(self, space: bytes, limit: int) -> list[Key]:
@@ -298,7 +308,7 @@ class SqliteSnapshot(Tables):
 
     def count_members(self, space: bytes, limit: int) -> int:
         """How many members a space has, counted up to `limit`."""
-        number = self._space_id(space)
+        number = self._runs.first(space)
         changed = [*self._view.members(space, b"")]
         cursor = self._db.execute(
             "SELECT count(*) FROM (SELECT DISTINCT member FROM cells WHERE space = ? LIMIT ?)",
@@ -320,7 +330,7 @@ class SqliteSnapshot(Tables):
         """Whether a member that has changed has cells."""
         view = self._view
         versions = (view.cell((space, member, slot)) for slot in view.slots(space, member))
-        if any(version is not None and version.row is not None for version in versions):
+        if any(version is not None and version.lsn > 0 for version in versions):
             return True
         return next(self._cells_of(space, member), None) is not None
 
@@ -368,19 +378,16 @@ class SqliteSnapshot(Tables):
         """One cell and its stored fingerprint; None if it does not exist."""
         version = self._view.cell(key)
         if version is not None:
-            return None if version.row is None else (version.row, fingerprint(version.row))
-        row = self._db.execute(
-            "SELECT major, minor, body, inc, seq, print FROM cells"
-            " WHERE space = ? AND member = ? AND slot = ?",
-            (self._space_id(key[0]), *key[1:]),
-        ).fetchone()
-        return None if row is None else (row_of((*key, *row[:5])), row[5])
+            row = version.row(key[0])
+            return None if row is None else (row, fingerprint(row))
+        stored = find_cell(self._runs, key)
+        return None if stored is None else stored[1:]
 
     # --- look-ups of many -----------------------------------------------------------------------
 
     def load(self, reads: ReadSet) -> WorkingSet:
         """Read cells, totals and groups: see `load`."""
-        return load(self._view, self._db, reads)
+        return load(self._view, self._runs, self._index, reads)
 
     def values_of(self, keys: Iterable[Key]) -> dict[Key, Value]:
         """The values of those cells that exist, in few statements; without damaged ones."""
@@ -389,12 +396,11 @@ class SqliteSnapshot(Tables):
         for key in keys:
             version = self._view.cell(key)
             if version is None:
-                wanted.append(key)
-            elif version.row is not None:
-                values[key] = version.row.value
-        ids = ids_of(self._db, {key[0] for key in wanted})
-        for key, columns in look_up(self._db, CELLS, ids, wanted):
-            values[key] = (columns[2], columns[3], bytes.fromhex(columns[4]))
+                wanted += [(key, run) for run in self._runs.holding(key[0], key[2])]
+            elif version.lsn > 0:
+                values[key] = (version.major, version.minor, version.body)
+        for at, columns in look_up(self._db, CELLS, [(run, *key[1:]) for key, run in wanted]):
+            values[wanted[at][0]] = (columns[2], columns[3], bytes.fromhex(columns[4]))
         return {key: value for key, value in values.items() if is_value(value)}
 
     def totals_of(self, members: Iterable[MemberKey]) -> dict[MemberKey, Total]:
@@ -406,23 +412,24 @@ class SqliteSnapshot(Tables):
         totals: dict[MemberKey, Total] = {}
         keys = []
         for key in dict.fromkeys(members):
-            version = None if is_own(key[0]) else self._view.total(key)
+            if is_own(key[0]):
+                continue
+            version = self._view.total(key)
             if version is None:
                 keys.append(key)
-            elif version.total is not None:
-                totals[key] = version.total
+            elif total := version.total:
+                totals[key] = total
         found: dict[MemberKey, Total | None] = {}
-        ids = ids_of(self._db, {key[0] for key in keys if not is_own(key[0])})
-        for key, columns in look_up(self._db, COUNTERS, ids, keys):
-            if columns[11] is None:  # then the slot is all that counts
+        for key, columns in look_up_members(self._runs, COUNTERS, keys):
+            if columns[8] is None:  # then the slot is all that counts
                 value = (columns[2], columns[3], b"")
                 kind = int(columns[1][:2], 16)
                 found[key] = contribution(kind, value) if is_value(value) else None
             else:
-                found[key] = _intact(columns[8:])
+                found[key] = intact_total(columns[8])
         others = [key for key in keys if key not in found]
-        for key, columns in look_up(self._db, TOTALS, ids, others):
-            found[key] = _intact(columns[1:])
+        for key, columns in look_up_members(self._runs, TOTALS, others):
+            found[key] = intact_total(columns[1:])
         return totals | {key: total for key, total in found.items() if total is not None}
 
     def total_checked(self, member: MemberKey) -> Total | None:
@@ -453,9 +460,9 @@ class SqliteSnapshot(Tables):
         bound = "" if before is None else " AND member < ?"
         stored = self._db.execute(
             f"{_KEPT} AND member >= ?{bound} ORDER BY member",
-            (self._space_id(space), first, *(() if before is None else (before,))),
+            (self._runs.first(space), first, *(() if before is None else (before,))),
         )
-        read = ((name, _intact(columns)) for name, *columns in stored)
+        read = ((name, intact_total(columns)) for name, *columns in stored)
         kept = ((name, total) for name, total in read if total is not None)
         changed = self._changed_totals(space, first, before)
         following = next(changed, None)
@@ -479,7 +486,7 @@ class SqliteSnapshot(Tables):
 
     def count_totals(self, space: bytes, without_ms: int) -> int:
         """How many totals of a space there are, without those of one time."""
-        number = self._space_id(space)
+        number = self._runs.first(space)
         cursor = self._db.execute(
             "SELECT count(*) FROM totals WHERE space = ? AND reached_ms <> ?",
             (number, without_ms),
@@ -489,12 +496,12 @@ class SqliteSnapshot(Tables):
         count += sum(new is not None and new[1].reached_ms != without_ms for _, new in changed)
         if number is not None:
             keys = [(space, *name) for name, _ in changed]
-            before = look_up(self._db, TOTALS, {space: number}, keys)
+            before = look_up_members(self._runs, TOTALS, keys)
             count -= sum(columns[2] != without_ms for _, columns in before)
         return count
 
 
-def _intact(columns: Sequence[Any]) -> Total | None:
+def intact_total(columns: Sequence[Any]) -> Total | None:
     """The total in a row of `totals`; None if the row is damaged, until a recount corrects it."""
     try:
         total = total_in(*columns)
@@ -542,7 +549,7 @@ def view_of(db: sqlite3.Connection) -> View:
         """The rows of an own space, without damaged ones and impossible values."""
         cells = db.execute(
             "SELECT member, slot, major, minor, body, inc, seq, print FROM cells"
-            " WHERE space = (SELECT id FROM spaces WHERE space = ?)",
+            " WHERE space IN (SELECT id FROM spaces WHERE space = ?)",
             (space,),
         )
         rows = ((row_of((space, *cell)), mark) for *cell, mark in cells)

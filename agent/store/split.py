@@ -27,8 +27,10 @@ from agent.store.archive import Progress, in_silence
 from agent.store.backup import adopt
 from agent.store.identity import Identity
 from agent.store.lock import DATABASE, make_folder, sync_folder
-from agent.store.schema import damage, open_reader, open_writer, put_sums
+from agent.store.runs import forget_empty, sweep
+from agent.store.schema import damage, open_reader, open_writer, summarize_runs
 from agent.store.snapshot import view_of
+from agent.store.tables import Tables
 
 NEW = ".new"  # behind the name of a folder that is being made
 _OF_BOARDS = "space IN (SELECT id FROM spaces WHERE substr(space, 2, 1) <> x'7e')"
@@ -123,14 +125,12 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
         (sketch, top),
     )
     connection.execute(f"DELETE FROM totals WHERE {_OF_BOARDS} AND NOT is_mine(member)")  # noqa: S608
-    connection.execute("DELETE FROM spaces WHERE id NOT IN (SELECT space FROM cells)")
-    put_sums(connection)
-    connection.execute(
-        "UPDATE state SET facts = (SELECT count(*) FROM cells WHERE substr(slot, 1, 1) = x'46')"
-    )
-    (cells,) = connection.execute("SELECT cells FROM state").fetchone()
+    forget_empty(connection, Tables(connection).spaces())
+    sweep(connection)
+    sums = summarize_runs(connection)
+    connection.execute("UPDATE state SET root = ?, cells = ?, facts = ?", sums)
     connection.execute("COMMIT")
-    return int(cells)
+    return sums.cells
 
 
 def _part_finals(

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from select import POLLIN, poll
@@ -33,17 +34,20 @@ from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
+from agent.store.archive import Progress
 from agent.store.finals import keep_or_discard
-from agent.store.flush import Merged, end_journal, flush, recover, write
+from agent.store.flush import SWEEP_ROWS, Merged, end_journal, flush, recover, write
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused
+from agent.store.key_index import KeyIndex
 from agent.store.lock import file_ids
-from agent.store.lookup import columns_of, ids_of
+from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
+from agent.store.runs import Runs, garbage, stored_sums, sweep
 from agent.store.schema import (
-    BUSY_MS,
     WAL_PAGES,
+    checkpoint,
     damage,
     is_damage,
     open_reader,
@@ -59,12 +63,15 @@ Done = TypeVar("Done")
 
 # A memtable of this size is flushed. While that lasts the next one fills; commits wait beyond
 # twice this.
-MEMTABLE_BYTES_MAX = 32 * 2**20
+MEMTABLE_BYTES_MAX = 112 * 2**20
 # Up to this size the thread flushes by itself; a larger one would hold up the event loop, with
 # which it shares the interpreter lock.
-SMALL_BYTES_MAX = 2 * 2**20
+SMALL_BYTES_MAX = 2**20
 # A flush beside this process that takes longer is given up: a full memtable takes some seconds.
 FLUSH_S = 300.0
+# After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
+# as long.
+VACUUM_TIME_GROWTH = 4
 
 
 class _Sealed(NamedTuple):
@@ -92,7 +99,8 @@ class SqliteStore:
         self.path = path
         self._memtable = Memtable()
         self._sealed: list[_Sealed] = []
-        self._seen = 0  # the newest commit that a view has included
+        self._index = KeyIndex()
+        self._vacuum_began = self._vacuum_needs_s = 0.0
         self._deleted_lsn = -1  # of the newest commit that has deleted cells
         self._journal: Journal | None = None
         # One commits or seals at a time; and for a moment one changes or takes the view.
@@ -101,7 +109,7 @@ class SqliteStore:
         self._flusher: subprocess.Popen[bytes] | None = None
         self._ends = self._is_closed = self._is_vacuuming = False
         with ExitStack() as on_failure:
-            self._db = open_writer(path)
+            self._db = open_writer(path, _migration_log(path))
             on_failure.callback(self._db.close)
             try:
                 self._claim(identity)
@@ -115,6 +123,8 @@ class SqliteStore:
                 self.view = view_of(self._db)
                 self._reader = open_reader(path)
                 self._reader.execute("SELECT 1 FROM state").fetchone()
+                self._index.refresh(self._db)
+                self._runs = Runs(self._reader)
                 self._ids = file_ids(path)
             except sqlite3.Error as error:
                 raise StoreError(f"{path}: {damage(error)}") from error
@@ -125,7 +135,6 @@ class SqliteStore:
     def look(self) -> View:
         """The newest state, which later commits do not change."""
         with self._viewing:
-            self._seen = self.view.number
             return self.view
 
     @contextmanager
@@ -137,7 +146,7 @@ class SqliteStore:
             try:
                 # The tables may have gone on since the view was taken: then it is too old for them.
                 if reader.execute("SELECT commits FROM state").fetchone()[0] <= view.number:
-                    yield SqliteSnapshot(reader, view)
+                    yield SqliteSnapshot(reader, view, self._index)
                     return
             finally:
                 reader.execute("ROLLBACK")
@@ -157,11 +166,10 @@ class SqliteStore:
         Raises:
             DamagedCell: a cell does not hold what was written to it.
         """
-        self._reader.execute("BEGIN")
-        try:
-            return load(self.view, self._reader, reads)
-        finally:
-            self._reader.execute("ROLLBACK")
+        # No transaction is needed: a concurrent flush only writes what the view's memtables hide.
+        with self._viewing:
+            view, runs = self.view, self._runs
+        return load(view, runs, self._index, reads)
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
         """The cells that have changed above an lsn; None where that is unknown.
@@ -195,10 +203,55 @@ class SqliteStore:
             if deleted:
                 self._deleted_lsn = state.lsn
                 for memtable in view.memtables:
-                    memtable.lacks_records |= any(key in memtable.cells for key in deleted)
+                    memtable.lacks_records |= any(
+                        memtable.find(*key, view.number) for key in deleted
+                    )
+            memtable, size = self._memtable, self._memtable.size
+            memtable.put(
+                changes.number, before.lsn, outcome.rows, outcome.totals, deleted, outcome.implied
+            )
+            memtable.late.update(outcome.late)
             with self._viewing:
-                self._memtable.put(changes.number, before.lsn, outcome, self._seen)
-                self.view = View(state, changes.number, cells, self._memtables())
+                recent = self.view.recent.after(before, outcome)
+                self.view = View(state, changes.number, cells, self._memtables(), recent)
+        if self._is_vacuuming:
+            time.sleep(
+                self._vacuum_needs_s * (memtable.size - size) / (2 * MEMTABLE_BYTES_MAX or 1)
+            )
+
+    def drop_spaces(self, spaces: Sequence[bytes]) -> int:
+        """Remove whole spaces in one commit, whatever their size; returns how many cells they had.
+
+        Their counts come from the tables, so any of their cells in memory are flushed first.
+
+        Raises:
+            OSError, StoreError, sqlite3.Error: as `commit`.
+        """
+        with self._committing:
+            if not self.view.spaces().isdisjoint(spaces):
+                self.flush()
+            view = self.view
+            stored = Runs(self._reader, view.dropped_runs())
+            runs = {run for space in spaces for run in stored[space]}
+            if not runs:
+                return 0
+            sums = stored_sums(self._reader, runs)
+            state = replace(view.state, records=view.state.records - sums.records)
+            number, cells = view.number + 1, view.cells - sums.cells
+            changes = Changes(number, state.lsn, _numbers(state, cells), dropped=[*spaces])
+            self._open_journal().append(changes)
+            self._deleted_lsn = state.lsn
+            memtable = self._memtable
+            memtable.drop(spaces)
+            memtable.dropped_runs = {**memtable.dropped_runs, **dict.fromkeys(runs, number)}
+            with self._viewing:
+                self._change_runs(View(state, number, cells))
+            return sums.cells
+
+    def _change_runs(self, view: View) -> None:
+        """Publish a view after runs were added or dropped. Call with `_viewing` held."""
+        self.view = view._replace(memtables=self._memtables())
+        self._runs = Runs(self._reader, self.view.dropped_runs())
 
     def _memtables(self) -> tuple[Memtable, ...]:
         return (self._memtable, *(sealed.memtable for sealed in reversed(self._sealed)))
@@ -216,11 +269,13 @@ class SqliteStore:
         Raises:
             OSError, StoreError, sqlite3.Error: it can't be flushed, and no more is taken.
         """
-        if sum([memtable.bytes for memtable in self.view.memtables]) > 2 * MEMTABLE_BYTES_MAX:
+        if sum([memtable.size for memtable in self.view.memtables]) > 2 * MEMTABLE_BYTES_MAX:
             if self._is_vacuuming:
+                spent_s = time.monotonic() - self._vacuum_began
+                self._vacuum_needs_s = VACUUM_TIME_GROWTH * max(spent_s, self._vacuum_needs_s)
                 self._db.interrupt()  # it takes minutes, and is tried again
             self._tables.submit(self._flush).result()
-        if self._memtable.bytes > MEMTABLE_BYTES_MAX:
+        if self._memtable.size > MEMTABLE_BYTES_MAX:
             with self._committing:
                 self._seal()
             self._tables.submit(self._flush)
@@ -256,7 +311,7 @@ class SqliteStore:
                 raise
             self._journal = None  # the folder is gone: all is written back to another one
         with self._viewing:
-            newest = self.view._replace(memtables=())
+            newest = View(*self.view[:3])
             self._sealed.append(_Sealed(self._memtable, segment, newest))
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
@@ -269,16 +324,20 @@ class SqliteStore:
             return
         began = time.monotonic()
         parts = [each.segment for each in sealed]
-        size = sum(each.memtable.bytes for each in sealed)
+        size = sum(each.memtable.size for each in sealed)
         if (
             size <= SMALL_BYTES_MAX
             or self._ends
             or not self._flush_beside(parts, sealed[-1].view.number)
         ):
             self._flush_here(sealed)
+        for memtable, _, _ in sealed:  # the index must know their keys before they are released
+            keyed = {space for space, its in memtable.spaces.items() if its.record_suffixes}
+            self._index.refresh(self._db, keyed | memtable.dropped)
         with self._viewing:
             self._sealed = self._sealed[len(sealed) :]
-            self.view = self.view._replace(memtables=self._memtables())
+            is_idle = self.view.number == sealed[-1].view.number  # then `recent` is released too
+            self._change_runs(sealed[-1].view if is_idle else self.view)
         for segment in parts:
             segment.remove()
         changes = sum(len(each.memtable.log) for each in sealed)
@@ -361,6 +420,22 @@ class SqliteStore:
 
         return self._tables.submit(run).result()
 
+    def sweep(self) -> set[int]:
+        """Delete one slice of the rows of dropped runs; returns the runs that still have rows.
+
+        Raises:
+            sqlite3.Error: nothing was changed.
+        """
+
+        def run() -> set[int]:
+            if garbage(self._db):
+                with self._db:
+                    self._db.execute("BEGIN IMMEDIATE")
+                    sweep(self._db, SWEEP_ROWS)
+            return garbage(self._db)
+
+        return self._tables.submit(run).result()
+
     def vacuum(self) -> bool:
         """Run SQLite's VACUUM, so that no file has a byte of what was deleted before.
 
@@ -374,15 +449,13 @@ class SqliteStore:
         remove_unused(self.path)
 
         def run() -> bool:
-            self._is_vacuuming = True
+            self._vacuum_began, self._is_vacuuming = time.monotonic(), True
             try:
+                sweep(self._db)
                 self._db.execute("VACUUM")
-                # No wait for readers: writes would wait, too, and it is tried again.
-                self._db.execute("PRAGMA busy_timeout = 0")
-                busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-                return not busy
+                self._vacuum_needs_s = 0.0
+                return checkpoint(self._db, "TRUNCATE")
             finally:
-                self._db.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
                 self._is_vacuuming = False
 
         return self._tables.submit(run).result()
@@ -397,30 +470,21 @@ class SqliteStore:
         """
 
         def change(db: sqlite3.Connection) -> int:
-            named = () if correction is None else (*correction.members, *correction.dropped)
-            ids = ids_of(db, [*(row.space for row in rows), *(key[0] for key in named)])
-            changed = sum([mend_cell(db, ids[row.space], row) for row in rows if row.space in ids])
+            changed = sum([mend_cell(db, row) for row in rows])
             if correction is not None:
-                correct(db, ids, correction)
+                correct(db, correction)
             return changed
 
         with self._committing:
             changed = self._on_tables(change, after_flush=True)
+            view = self._tables.submit(view_of, self._db).result()
             with self._viewing:
-                self.view = view_of(self._db)._replace(memtables=self._memtables())
+                self._change_runs(view)
         return changed
 
     def tables_written(self) -> Future[None]:
         """Is done when whatever writes the tables now has ended."""
         return self._tables.submit(lambda: None)
-
-    @property
-    def wal_bytes(self) -> int:
-        """The size of SQLite's write-ahead log. It grows while one reader looks at one moment."""
-        try:
-            return self.path.with_name(f"{self.path.name}-wal").stat().st_size
-        except OSError:
-            return 0
 
     def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
         """Keep rows of a final, or remove them, as one transaction; whether that changed any.
@@ -547,6 +611,19 @@ class SqliteStore:
         return StoreError(f"{self.path}: {damage(error)}") if is_damage(error) else None
 
 
+def _migration_log(path: Path) -> Progress:
+    """Logs each migration's progress, at most once per percent."""
+    logged: set[tuple[str, int]] = set()
+
+    def report(migration: str, done: int, total: int) -> None:
+        percent = 100 * done // total
+        if (migration, percent) not in logged:
+            logged.add((migration, percent))
+            log.info("migration_progress", path=str(path), migration=migration, percent=percent)
+
+    return report
+
+
 def _changes(
     before: State, outcome: Outcome, deleted: list[Key], number: int, cells: int
 ) -> Changes:
@@ -594,14 +671,7 @@ def _numbers(state: State, cells: int) -> Numbers:
 
 def _merged(sealed: Sequence[_Sealed]) -> Merged:
     """What memtables hold, and all else of the state after them."""
-    merged, newest = Merged(), sealed[-1].view
-    for memtable in (each.memtable for each in sealed):
-        for key, version in memtable.cells.items():
-            merged.cells[key] = None if version.row is None else (version.lsn, version.row)
-        for member, known in memtable.totals.items():
-            merged.totals[member] = known.total and columns_of(known.total)
-        merged.emptied |= memtable.emptied
-        merged.late |= memtable.late
+    merged, newest = Merged([each.memtable for each in sealed]), sealed[-1].view
     state, merged.number = newest.state, newest.number
     merged.vv, merged.seen = dict(state.vv), dict(state.seen)
     merged.fences, merged.cursors = dict(state.fences), dict(state.cursors)

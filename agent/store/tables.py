@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
+from heapq import merge
 from itertools import islice
 from typing import TypeAlias
 
-from agent.crdt.cell import Row, row_of
+from agent.crdt.cell import Key, Row, row_of
 from agent.crdt.fingerprint import Stored, fingerprint
-from agent.store.lookup import above, ids_of
+from agent.store.lookup import above
+from agent.store.runs import Runs, stored_sums
 
-_CELLS = "SELECT member, slot, major, minor, body, inc, seq, print, lsn FROM cells WHERE space = ?"
+CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
+MERGED_RUNS_MAX = 64  # in one statement; SQLite allows 500
 
 Cell: TypeAlias = tuple[bytes, bytes, int, int, bytes, int, int, int, int]
 """(member, slot, major, minor, body, inc, seq, fingerprint, lsn); 0 where it is not made yet."""
@@ -23,8 +26,9 @@ class Tables:
     That is all of a backup. What a running agent has in memory as well: see snapshot.py.
     """
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
+    def __init__(self, connection: sqlite3.Connection, dropped: Container[int] = ()) -> None:
         self._db = self.connection = connection
+        self._runs = Runs(connection, dropped)
 
     @property
     def vv(self) -> Mapping[int, int]:
@@ -38,23 +42,29 @@ class Tables:
     def spaces_of(self, prefix: bytes) -> list[bytes]:
         """The spaces that begin with `prefix`, in the order of their bytes."""
         rows = self._db.execute(
-            "SELECT space FROM spaces WHERE space >= ? AND space < ? ORDER BY space",
+            "SELECT DISTINCT space FROM spaces WHERE space >= ? AND space < ? ORDER BY space",
             (prefix, above(prefix)),
         )
         return [space for (space,) in rows]
 
-    def _space_id(self, space: bytes) -> int | None:
-        return ids_of(self._db, [space]).get(space)
+    def stored_cells(self, space: bytes) -> int:
+        """How many cells the tables have in a space."""
+        return stored_sums(self._db, self._runs[space]).cells
 
     def _cells(
         self, space: bytes, first: tuple[bytes, bytes], before: tuple[bytes, bytes] | None = None
     ) -> Iterator[Cell]:
         """The cells of a space from one (member, slot) on, up to before another or to the end."""
-        bound = "" if before is None else " AND (member, slot) < (?, ?)"
-        return self._db.execute(
-            f"{_CELLS} AND (member, slot) >= (?, ?){bound} ORDER BY member, slot",
-            (self._space_id(space), *first, *(before or ())),
-        )
+        runs, bounds = self._runs[space], (*first, *(before or (None, None)))
+        bound = "" if before is None else " AND (member, slot) < (?3, ?4)"
+        select = f"SELECT {CELL_COLUMNS} FROM cells WHERE (member, slot) >= (?1, ?2){bound}"  # noqa: S608 -- constants
+        cursors = []
+        for start in range(0, len(runs), MERGED_RUNS_MAX):
+            part = runs[start : start + MERGED_RUNS_MAX]
+            # SQLite merges the sorted runs as they are read.
+            query = " UNION ALL ".join(f"{select} AND space = ?{5 + i}" for i in range(len(part)))
+            cursors.append(self._db.execute(f"{query} ORDER BY member, slot", (*bounds, *part)))
+        return cursors[0] if len(cursors) == 1 else iter(merge(*cursors, key=lambda cell: cell[:2]))
 
     def stored_after(
         self, space: bytes, after: tuple[bytes, bytes], upto: tuple[bytes, bytes] | None, limit: int
@@ -80,6 +90,17 @@ class Tables:
     def rows_in(self, space: bytes) -> list[Row]:
         """All rows of one of the agents' own spaces (`~boards`, `~ring`): these are small."""
         return [row_of((space, *cell[:7])) for cell in self._cells(space, (b"", b""))]
+
+
+def find_cell(runs: Runs, key: Key) -> tuple[int, Row, int] | None:
+    """A cell in the tables, unchecked: its run, its row and its stored fingerprint."""
+    candidates = runs.holding(key[0], key[2])
+    row = runs.db.execute(
+        "SELECT space, major, minor, body, inc, seq, print FROM cells"
+        " WHERE space IN (SELECT value FROM json_each(?)) AND member = ? AND slot = ?",
+        (str(candidates), *key[1:]),
+    ).fetchone()
+    return None if row is None else (row[0], row_of((*key, *row[1:6])), row[6])
 
 
 def _next(place: tuple[bytes, bytes]) -> tuple[bytes, bytes]:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Iterable
-from itertools import chain
+from collections.abc import Sequence
+from typing import Any
 
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
@@ -12,6 +11,7 @@ from agent.crdt.slot import COUNTER_KINDS
 from agent.crdt.total import Total, contribution
 from agent.errors import DamagedCell
 from agent.replica.state import WorkingSet
+from agent.store.key_index import RECORD, KeyIndex, is_key_prefix, key_hash, key_prefix
 from agent.store.lookup import (
     CELLS,
     COUNTERS,
@@ -19,104 +19,142 @@ from agent.store.lookup import (
     TOTALS,
     above,
     cell_in,
-    ids_of,
     look_up,
+    look_up_members,
     total_in,
 )
 from agent.store.memtable import View
+from agent.store.runs import Runs
 
 
-def load(view: View, db: sqlite3.Connection, reads: ReadSet) -> WorkingSet:
+def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> WorkingSet:
     """Read cells, totals and groups of one state; None for those never written.
 
     The cells of groups are among the working set's cells as well.
 
     Args:
-        db: within a transaction.
+        index: without it, records are looked up in every run of their space.
 
     Raises:
-        DamagedCell: a cell does not hold what was written to it.
+        DamagedCell: a cell does not match its fingerprint.
     """
-    rows: dict[Key, Row | None] = {}
-    totals: dict[MemberKey, Total | None] = {}
-    stored_cells, stored_members, groups = [], [], reads.groups
+    loaded = WorkingSet(
+        dict.fromkeys(reads.cells), dict.fromkeys(reads.totals), dict.fromkeys(reads.groups, ())
+    )
+    changed = _changed_members(view, reads)
+    newer: dict[Key, Row | None] = {}
     for key in reads.cells:
-        version = view.cell(key)
-        if version is None:
-            stored_cells.append(key)
-        else:
-            rows[key] = version[2]
+        if key[1] in changed and (version := view.cell(key)):
+            newer[key] = version.row(key[0])
+    stored_members = []
     for member in reads.totals:
-        known = view.total(member)
-        if known is None:
-            stored_members.append(member)
+        if member[1] in changed and (version := view.total(member)):
+            loaded.totals[member] = version.total
         else:
-            totals[member] = known[1]
-    if not (stored_cells or stored_members or groups):
-        return WorkingSet(rows, totals)
-    loaded = _load_stored(db, stored_cells, stored_members, groups)
-    found = loaded.groups
-    for group in groups:
-        if newer := view.versions_of(group):
-            of_group: dict[Key, Row | None] = {row[:3]: row for row in found[group]}
-            of_group.update((key, version.row) for key, version in newer)
-            rows.update(of_group)
-            found[group] = tuple(sorted(row for row in of_group.values() if row is not None))
-    loaded.cells.update(rows)
-    loaded.totals.update(totals)
+            stored_members.append(member)
+    _load_totals(runs, stored_members, loaded)
+    has_counters = set(stored_members)
+    stored_cells = [
+        key
+        for key, row in loaded.cells.items()
+        if row is None
+        and key not in newer
+        and not (key[2][0] in COUNTER_KINDS and key[:2] in has_counters)
+    ]
+    _load_cells(runs, index, stored_cells, loaded)
+    grouped = _stored_groups(runs, index, reads)
+    for group in reads.groups:
+        if group[1] in changed:
+            for version in view.versions_of(group):
+                grouped.setdefault(group, {})[(*group[:2], version.slot)] = version.row(group[0])
+    for group, rows in grouped.items():
+        loaded.cells.update(rows)
+        loaded.groups[group] = tuple(sorted(row for row in rows.values() if row is not None))
+    loaded.cells.update(newer)
     return loaded
 
 
-def _load_stored(
-    db: sqlite3.Connection,
-    cells: Iterable[Key],
-    members: Iterable[MemberKey],
-    groups: Iterable[SlotGroup],
-) -> WorkingSet:
-    """Read cells, totals and groups from the tables; None for those never written.
+def _changed_members(view: View, reads: ReadSet) -> set[bytes]:
+    """The members that a memtable may know. Set operations rule out most of them in bulk."""
+    by_space: dict[bytes, list[bytes]] = {}
+    for keys in (reads.cells, reads.totals, reads.groups):
+        for key in keys:
+            try:
+                by_space[key[0]].append(key[1])
+            except KeyError:
+                by_space[key[0]] = [key[1]]
+    changed: set[bytes] = set()
+    for space, members in by_space.items():
+        for changes in view.changes_in(space):
+            changed.update(filter(changes.members.__contains__, members))
+    return changed
 
-    Raises:
-        DamagedCell: a cell does not hold what was written to it.
-    """
-    found_cells: dict[Key, Row | None] = dict.fromkeys(cells)
-    found_totals: dict[MemberKey, Total | None] = dict.fromkeys(members)
-    found_groups: dict[SlotGroup, tuple[Row, ...]] = dict.fromkeys(groups, ())
-    ids = ids_of(db, {key[0] for key in chain(found_cells, found_totals, found_groups)})
-    for member, columns in look_up(db, COUNTERS, ids, found_totals):
+
+def _load_totals(runs: Runs, members: Sequence[MemberKey], loaded: WorkingSet) -> None:
+    """Read totals from the tables, and with them the wanted counter slots of their members."""
+    cells, totals = loaded.cells, loaded.totals
+    for member, columns in look_up_members(runs, COUNTERS, members):
         row = cell_in(member, columns)
-        if columns[11] is None:  # then the member has no other cell that is tallied
-            found_totals[member] = contribution(row[2][0], row[3:6])
+        if columns[8] is None:  # then the member has no other cell that is tallied
+            totals[member] = contribution(row[2][0], row[3:6])
         else:
-            found_totals[member] = _total_of(member, *columns[8:])
-        if row[:3] in found_cells:
-            found_cells[row[:3]] = row
-    others = [member for member, total in found_totals.items() if total is None]
-    for member, columns in look_up(db, TOTALS, ids, others):
-        found_totals[member] = _total_of(member, *columns[1:])
-    keys = [
-        key
-        for key in found_cells
-        if not (key[2][0] in COUNTER_KINDS and key[:2] in found_totals)  # these are found
+            totals[member] = _total_of(member, columns[8])
+        if (key := row[:3]) in cells:
+            cells[key] = row
+    others = [member for member in members if totals[member] is None]
+    for member, columns in look_up_members(runs, TOTALS, others):
+        totals[member] = _total_of(member, columns[1:])
+
+
+def _load_cells(
+    runs: Runs, index: KeyIndex | None, keys: Sequence[Key], loaded: WorkingSet
+) -> None:
+    wanted, probes = [], []
+    for key in keys:
+        space, member, slot = key
+        prefix = key_prefix(slot) if slot[0] == RECORD else slot
+        for run in _candidates(runs, index, space, member, prefix):
+            wanted.append(key)
+            probes.append((run, member, slot))
+    for at, columns in look_up(runs.db, CELLS, probes):
+        loaded.cells[wanted[at]] = cell_in(wanted[at][:2], columns)
+
+
+def _stored_groups(
+    runs: Runs, index: KeyIndex | None, reads: ReadSet
+) -> dict[SlotGroup, dict[Key, Row | None]]:
+    wanted = [
+        (group, run)
+        for group in reads.groups
+        if runs[group[0]]
+        for run in _candidates(runs, index, *group)
     ]
-    for key, columns in look_up(db, CELLS, ids, keys):
-        found_cells[key] = cell_in(key[:2], columns)
-    rows_of: dict[SlotGroup, list[Row]] = {}
-    wanted = [(*group, above(group[2])) for group in found_groups]
-    wanted.sort()  # neighbours share pages: they are many, and few of their pages are cached
-    for (space, member, first, _), columns in look_up(db, GROUPS, ids, wanted):
-        row = cell_in((space, member), columns)
-        rows_of.setdefault((space, member, first), []).append(row)
-        found_cells[row[:3]] = row
-    for group, rows in rows_of.items():
-        found_groups[group] = tuple(sorted(rows))
-    return WorkingSet(found_cells, found_totals, found_groups)
+    wanted.sort()  # neighbours share pages
+    probes = [(run, member, prefix, above(prefix)) for (_, member, prefix), run in wanted]
+    grouped: dict[SlotGroup, dict[Key, Row | None]] = {}
+    for at, columns in look_up(runs.db, GROUPS, probes):
+        group = wanted[at][0]
+        row = cell_in(group[:2], columns)
+        grouped.setdefault(group, {})[row[:3]] = row
+    return grouped
 
 
-def _total_of(member: MemberKey, score: str, reached_ms: int, rose: int, slots: int) -> Total:
-    """The total in a row of `totals`; SQLite takes anything."""
-    if not type(reached_ms) is type(slots) is int:
+def _candidates(
+    runs: Runs, index: KeyIndex | None, space: bytes, member: bytes, prefix: bytes
+) -> Sequence[int]:
+    """The runs that may hold a member's slots with a prefix."""
+    if index is None or not is_key_prefix(prefix):
+        return runs.holding(space, prefix)
+    bucket = index.get(space)
+    hits = bucket.runs_of(key_hash(member, prefix)) if bucket else ()
+    return [run for run in hits if run in runs[space]] if hits else ()
+
+
+def _total_of(member: MemberKey, columns: Sequence[Any]) -> Total:
+    """The total in a row of `totals`, whose columns may be of any type if it is corrupt."""
+    if not type(columns[1]) is type(columns[3]) is int:
         raise DamagedCell((*member, b""))
     try:
-        return total_in(score, reached_ms, rose, slots)
+        return total_in(*columns)
     except (TypeError, ValueError):
         raise DamagedCell((*member, b"")) from None

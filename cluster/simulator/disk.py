@@ -228,6 +228,12 @@ class Disk(MemoryStore):
         self._undo.append((self.image(), False))
         return super().change_final(operation)
 
+    def drop_spaces(self, spaces: Sequence[bytes]) -> int:
+        """Remove whole spaces, in a commit of its own."""
+        self._undo.append((self.image(), False))
+        self.damaged = {key: row for key, row in self.damaged.items() if key[0] not in spaces}
+        return super().drop_spaces(spaces)
+
     def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
         """Put rows in the place of damaged cells."""
         changed = super().mend(rows, correction)

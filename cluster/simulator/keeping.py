@@ -14,13 +14,19 @@ from agent.boards.rules.base import Group
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.entry import Entry
-from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames, SetRetentionMarks
+from agent.replica.collection import (
+    ConfirmErasures,
+    DeleteCells,
+    DropSpaces,
+    ForgetNames,
+    SetRetentionMarks,
+)
 from agent.replica.entries import Write
 from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import look, next_cells
+from agent.retention.due import look, passing_marks
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
@@ -65,12 +71,11 @@ def promises(state: State) -> bool:
 def _drop(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:
     """Remove what may not be here any more, a part at a time."""
     snapshot = agent.disk.snapshot()
-    keys: list[Key] = []
-    for space in look(snapshot, agent.state, now_ms, (), promises=False).collected:
-        keys += next_cells(snapshot, space, cells_max)
-    if keys:
-        seen["cells dropped"] += len(keys)
-        agent.run([DeleteCells(tuple(keys))], now_ms)
+    spaces = tuple(look(snapshot, agent.state, now_ms, (), promises=False).collected[:cells_max])
+    if spaces:
+        cells = agent.disk.cells
+        agent.run([DeleteCells(tuple(passing_marks(snapshot, spaces))), DropSpaces(spaces)], now_ms)
+        seen["cells dropped"] += max(0, cells - agent.disk.cells)
     erased = agent.state.erased
     if len(erased):
         keys = [row.key for _, row in agent.disk.rows() if erased.forbids(row)]

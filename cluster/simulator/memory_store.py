@@ -21,7 +21,7 @@ from agent.boards.possible import ASIDE_PREFIX, aside_in, is_possible
 from agent.boards.rules.base import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
-from agent.crdt.fingerprint import BUCKETS, Stored, bucket_of, fingerprint, fits
+from agent.crdt.fingerprint import Stored, fingerprint, fits
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import (
     BANS_SPACE,
@@ -196,6 +196,19 @@ class MemoryStore:
                     self.late |= {(there, each) for each in self.complete_copies(there)}
         self._state = outcome.state
 
+    def drop_spaces(self, spaces: Sequence[bytes]) -> int:
+        """Remove whole spaces: see SqliteStore.drop_spaces."""
+        keys = [key for key in self._rows if key[0] in spaces]
+        if any(self._lsns[key] > self._tables_lsn for key in keys):
+            self.flush()
+        for key in keys:
+            self._supersede(key)
+            del self._rows[key], self._prints[key]
+        self._totals = {key: total for key, total in self._totals.items() if key[0] not in spaces}
+        records = sum(key[2][0] == Kind.RECORD for key in keys)
+        self._state = replace(self._state, records=self._state.records - records)
+        return len(keys)
+
     def _put(self, row: Row, lsn: int) -> None:
         """Write a cell, as a change at the end of the log."""
         key = row[:3]
@@ -241,7 +254,7 @@ class MemoryStore:
     def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
         """Put rows in the place of damaged cells: see SqliteStore.mend.
 
-        There are no sums to correct: buckets are added up at each read.
+        There are no sums to correct: the root is added up at each read.
         """
         self.flush()
         changed = 0
@@ -390,14 +403,6 @@ class MemorySnapshot:
         """One cell and its stored fingerprint; None if it does not exist."""
         row = self._rows.get(key)
         return None if row is None else (row, self._prints[key])
-
-    def buckets(self) -> list[tuple[int, int]]:
-        """(fingerprint, cells) of every bucket."""
-        sums = [(0, 0)] * BUCKETS
-        for key, mark in self._prints.items():
-            bucket = bucket_of(key)
-            sums[bucket] = (sums[bucket][0] ^ mark, sums[bucket][1] + 1)
-        return sums
 
     def log_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """At most `limit` log entries above `lsn`, in order; None for a superseded one."""

@@ -32,7 +32,6 @@ from agent.store.backup import adopt, write_backup
 from agent.store.finals import chunks_after, held_late
 from agent.store.identity import Identity, Life
 from agent.store.lock import DATABASE
-from agent.store.lookup import ids_of
 from agent.store.schema import open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
@@ -230,6 +229,14 @@ class SqliteDisk(Disk):
             raise
         self._store.commit(before, outcome)
 
+    def drop_spaces(self, spaces: Sequence[bytes]) -> int:
+        """Remove whole spaces."""
+        if not self._store.view.spaces().isdisjoint(spaces):
+            self.write_tables("flush")
+        cells = super().drop_spaces(spaces)
+        assert self._writing().drop_spaces(spaces) == cells
+        return cells
+
     def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
         """Put rows in the place of damaged cells."""
         changed = super().mend(rows, correction)
@@ -264,8 +271,9 @@ class SqliteDisk(Disk):
         self._writing().flush()
         with closing(open_flusher(self._path)) as db:
             db.execute(
-                "UPDATE cells SET major = ? WHERE space = ? AND member = ? AND slot = ?",
-                (self._rows[key].major, ids_of(db, [key[0]])[key[0]], *key[1:]),
+                "UPDATE cells SET major = ? WHERE space IN (SELECT id FROM spaces WHERE space = ?)"
+                " AND member = ? AND slot = ?",
+                (self._rows[key].major, *key),
             )
 
     # --- comparing the files with the model ------------------------------------------------
@@ -288,7 +296,7 @@ class SqliteDisk(Disk):
             "token": read_token(self._folder),
             # More may count as late: what was not flushed when a copy became complete.
             "late": self.late & {(each.space, each.hash) for each in held_late(snapshot)},
-            "wrong sums": not self.damaged and bool(recount(snapshot, lambda _cells: None)),
+            "wrong sums": not self.damaged and bool(recount(snapshot)),
         }
         wanted = {
             **{name: getattr(expected, name) for name in names},

@@ -9,6 +9,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from agent.store.runs import Runs, Sums, stored_sums
+from agent.store.tables import Tables
+
 
 def bytes_of(files: Iterable[Path]) -> bytes:
     """The content of files, one after the other; of those that are still there.
@@ -36,8 +39,8 @@ def cells(path: Path) -> dict[tuple[bytes, bytes, bytes], tuple[int, int, bytes]
         return {row[:3]: row[3:] for row in found}
 
 
-def sums(path: Path) -> tuple[int, int, list[tuple[int, int]]]:
-    """(root, number of cells, buckets) as a file keeps them."""
+def sums(path: Path) -> tuple[int, int, dict[bytes, Sums]]:
+    """(root, number of cells, sums by space) as a file keeps them."""
     with closing(sqlite3.connect(path, timeout=20.0)) as db:
         root, count = db.execute("SELECT root, cells FROM state").fetchone()
-        return root, count, db.execute("SELECT print, cells FROM buckets ORDER BY id").fetchall()
+        return root, count, {each: stored_sums(db, Runs(db)[each]) for each in Tables(db).spaces()}

@@ -74,10 +74,6 @@ class Bench:
     def snapshot(self) -> SqliteSnapshot:
         raise NotImplementedError
 
-    def buckets(self) -> list[tuple[int, int]]:
-        """The sums of the buckets."""
-        return list(self.snapshot().buckets())
-
     def root(self) -> int:
         """The fingerprint of all cells."""
         return self.snapshot().root
@@ -115,11 +111,6 @@ class SqliteBench(Bench):
         reader.execute("BEGIN")
         self._readers.append(reader)
         return SqliteSnapshot(reader, view)
-
-    def buckets(self) -> list[tuple[int, int]]:
-        assert isinstance(self.store, SqliteStore)
-        self.store.flush()
-        return super().buckets()
 
     def root(self) -> int:
         assert isinstance(self.store, SqliteStore)
@@ -203,7 +194,7 @@ def everything(bench: Bench) -> tuple[Any, ...]:
     return (
         (state.agent, state.inc, state.log, state.seq, state.lsn, state.hlc),
         (dict(state.vv), dict(state.cursors), dict(state.seen), dict(state.fences)),
-        (state.retired_because, state.caught_up, bench.buckets()),
+        (state.retired_because, state.caught_up, bench.root(), bench.store.cells),
         (state.records, snapshot.state.records, snapshot.spaces()),
         (list(state.catalog), state.ring.agents),
         log_of(snapshot),

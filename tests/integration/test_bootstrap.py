@@ -159,7 +159,9 @@ async def test_a_snapshot_that_was_killed_goes_on_from_its_byte(
         await killed_when(ring, in_the_middle)
         had = part.stat().st_size
         assert alive == {200}
-        assert re.search(r"^starting: fetching a snapshot, [\d,]+ cells to go$", waits[-1]), waits
+        assert re.search(r"^starting: fetching a snapshot, [\d,]+ cells remaining$", waits[-1]), (
+            waits
+        )
         _, seen = await answer(session, ring["a"], "GET", "/v1/ring")
         (joining,) = seen["joining"]
         assert joining["name"] == "z"

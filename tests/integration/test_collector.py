@@ -23,6 +23,7 @@ from agent.replica.entries import Write
 from agent.replica.moderation import Erase, SetBan
 from agent.retention.collector import BATCH_MAX, DROP_CELLS
 from agent.store.lock import DATABASE
+from agent.store.runs import garbage, sweep
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.gossip_rig import Agent, Options, running
 from tests.integration.ring_rig import (
@@ -77,11 +78,12 @@ async def test_a_day_is_collected_once_all_have_closed_and_read_it_and_keep_is_o
         for agent in ring.agents.values():
             assert await spaces(agent) == {"all", DAY_ID}
             assert agent.queue.state.marks.collected(board_days) < DAY_ID
-            assert agent.collector.status().held == {}
+        await ring.all(lambda agent: not agent.collector.status().held)
 
         ring.clock.ms = NOON + 3 * DAY
         with capture_logs() as events:
             await ring.all(lambda agent: lacks(agent, DAY_ID))
+            await ring.all(lambda agent: not agent.collector.dropping())
         window = {"board": "daily", "window": DAY_ID}.items()
         shown = [each for each in events if window <= each.items()]
         assert {"retention_mark_set", "cells_deleted"} <= {each["event"] for each in shown}
@@ -139,6 +141,7 @@ async def test_an_old_file_brings_nothing_of_a_collected_window_back(tmp_path: P
         ring.clock.ms = NOON + 3 * DAY
         await ring.all(lambda agent: lacks(agent, DAY_ID))
         await ring.all(lambda agent: agent.queue.state.records == 0)
+        await ring.all(lambda agent: not agent.collector.dropping())
         await ring.stop("c")
 
         put_back(ring, "c")
@@ -220,16 +223,20 @@ async def test_an_agent_that_may_lack_something_sets_no_marks(tmp_path: Path) ->
         await ring.all(lambda agent: marked(agent, Kind.ACK, keys, KEYS_ID) == {"a", "b"})
 
 
-async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path: Path) -> None:
+async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.store.flush.sweep", lambda db, _rows: sweep(db, 1))
+    monkeypatch.setattr("agent.store.sqlite.SWEEP_ROWS", 1)
     async with ring_of(tmp_path, ("a",)) as ring:
         a = ring.agents["a"]
         entries = [Entry(f"m{number}", add=1) for number in range(1_000)]
         await a.do(Write((Group("daily", entries, range(1_000)),)))
         ring.clock.ms = NOON + 3 * DAY
-        await eventually(lambda: 0 < a.collector.counts.dropped < 1_000)
+        await eventually(lambda: a.collector.counts.dropped >= 1_000)
         await a.do(Erase(b"m7", b"k" * 16))
         await ring.stop("a")
-        assert stored_in(ring.folder / "a" / DATABASE, DAY_ID)
+        with closing(sqlite3.connect(ring.folder / "a" / DATABASE)) as db:
+            assert garbage(db)
+        monkeypatch.undo()
 
         a = await ring.start("a")
         await eventually(lambda: lacks(a, DAY_ID))
@@ -237,10 +244,11 @@ async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path: P
         key = (a.queue.state.catalog.board("daily").space, b"m7")
         found = await a.readers.read(lambda snapshot: snapshot.totals_of([key]))
         assert found == {}
+        assert not await a.readers.read(lambda snapshot: garbage(snapshot.connection))
         assert await a.total("m8", "daily") == 1
 
 
-async def test_a_turn_drops_one_chunk(tmp_path: Path) -> None:
+async def test_a_turn_drops_a_whole_window(tmp_path: Path) -> None:
     clock = Clock()
     async with running(tmp_path, "a", options=Options(clock=clock)) as a:
         await eventually(lambda: a.queue.state.caught_up)
@@ -248,14 +256,10 @@ async def test_a_turn_drops_one_chunk(tmp_path: Path) -> None:
         entries = [Entry(f"m{number}", add=1) for number in range(3 * DROP_CELLS)]
         await a.do(Write((Group("daily", entries, range(len(entries))),)))
         clock.ms = NOON + 3 * DAY
-        turns = 0
         while await has(a, DAY_ID):
-            before = a.collector.counts.dropped
+            assert a.collector.counts.dropped == 0
             await a.collector.turn()
             await a.certifier.turn()
-            assert a.collector.counts.dropped <= before + DROP_CELLS
-            turns += 1
-        assert turns >= 3
         assert a.collector.counts.dropped == 3 * DROP_CELLS + 2  # its digest and its frozen mark
         assert await a.total("m0", "daily") == 1
 

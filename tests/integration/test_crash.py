@@ -7,17 +7,18 @@ import signal
 import sqlite3
 import subprocess
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import closing
 from pathlib import Path
 from random import Random
 
 from agent.boards.definition import COUNTERS
 from agent.crdt.cell import Row
-from agent.crdt.fingerprint import BUCKETS, bucket_of, fingerprint
+from agent.crdt.fingerprint import fingerprint
 from agent.crdt.slot import Kind
 from agent.crdt.total import total_of
 from agent.store.identity import Identity
+from agent.store.runs import Runs, Sums, stored_sums
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 
@@ -55,18 +56,14 @@ def plain(entries: Counter[str], member: str, *, up: bool) -> int:
 
 
 def check_fingerprints(db: sqlite3.Connection, rows: list[Row]) -> None:
-    """Every cell fits its own; the buckets and the root are their sums."""
-    sums = [[0, 0] for _ in range(BUCKETS)]
-    root = 0
+    """The stored sums of each space, and the root, are those of the cells."""
+    sums, root = defaultdict(Sums), 0
     for row in rows:
-        mark = fingerprint(row)
-        bucket = sums[bucket_of(row.key)]
-        bucket[0] ^= mark
-        bucket[1] += 1
-        root ^= mark
+        sums[row.space] = sums[row.space].plus((fingerprint(row), 1, row.slot[0] == Kind.RECORD))
+        root ^= fingerprint(row)
     snapshot = SqliteSnapshot(db)
     assert snapshot.root == root
-    assert snapshot.buckets() == [tuple(bucket) for bucket in sums]
+    assert {space: stored_sums(db, Runs(db)[space]) for space in snapshot.spaces()} == sums
 
 
 def check_file(path: Path, boot: int) -> dict[bytes, dict[int, int]]:

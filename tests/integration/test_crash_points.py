@@ -95,7 +95,7 @@ def check_copy(path: Path, states: list[Cells], answered: int) -> None:
             snapshot = SqliteSnapshot(reader)
             found = {row.key: row for _, row in log_of(snapshot)}
             assert found in states[answered : answered + 2]
-            assert not recount(snapshot, lambda _cells: None)
+            assert not recount(snapshot)
     finally:
         store.close()
 

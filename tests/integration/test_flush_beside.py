@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import structlog
@@ -121,6 +122,25 @@ def test_a_vacuum_ends_where_writes_would_have_to_wait_for_it(
             on_disk.put(cell(member, 1))
         with pytest.raises(sqlite3.OperationalError, match="interrupted"):
             vacuum.result()
+
+
+def test_writes_are_slowed_down_for_the_retry_of_an_interrupted_vacuum(
+    beside, on_disk, monkeypatch
+):
+    pauses = []
+    monkeypatch.setattr(
+        sqlite_module, "time", SimpleNamespace(monotonic=lambda: 10, sleep=pauses.append)
+    )
+    monkeypatch.setattr(sqlite_module, "MEMTABLE_BYTES_MAX", 5_000)
+    beside._is_vacuuming = True  # for 10 s so far
+    on_disk.put(*(cell(f"m{number}", 1) for number in range(100)))
+    assert not any(pauses)
+    on_disk.put(cell("interrupts", 1))
+    assert pauses[-1] == pytest.approx(40 * beside._memtable.size / 10_000)
+    assert beside.vacuum()
+    pauses.clear()
+    on_disk.put(cell("afterwards", 1))
+    assert not pauses
 
 
 def test_a_killed_one_is_replaced_and_nothing_is_missing(

@@ -98,7 +98,7 @@ def test_a_total_beyond_64_bits_is_stored_exactly_and_shown_cut(
     with closing(open_reader(tmp_path / "t.db")) as file, store.snapshot(file) as snapshot:
         total = snapshot.totals_of([(space, b"m")])[space, b"m"]
         assert total.score == 29 * COUNTER_SLOT_MAX - 1
-        assert not recount(snapshot, lambda _cells: None)
+        assert not recount(snapshot)
     assert committer.run([merge(*taken)], NOW_MS).answers == [Merged(True, 29)]
     assert scores(committer.run([write("counters", Entry("m", add=2))], NOW_MS)) == [1]
 

@@ -103,7 +103,7 @@ def look(bench: SqliteBench) -> recount.Recount:
     bench.store.flush()
     snapshot = bench.snapshot()
     assert isinstance(snapshot, SqliteSnapshot)
-    return recount.recount(snapshot.tables(), lambda _cells: None)
+    return recount.recount(snapshot.tables())
 
 
 def change(bench: SqliteBench, sql: str, *values: object) -> None:
@@ -130,7 +130,7 @@ def test_whatever_is_wrong_is_found_and_put_right(
     change(bench, "UPDATE totals SET slots = slots + 1 WHERE member = ?", b"m29")
     change(bench, "INSERT INTO totals SELECT space, x'6e', 1, 1, 1, 2, 1 FROM totals LIMIT 1")
     change(bench, "UPDATE state SET facts = facts + 7, cells = cells - 1, root = root + 1")
-    change(bench, "UPDATE buckets SET print = print + 1 WHERE id = 9")
+    change(bench, "UPDATE spaces SET print = print + 1 WHERE id = 2")
     found = look(bench)
     names = {b"m00", b"m02", b"m03", b"m29"}
     wrong = {total.member for total in found.totals if total.member[1] != b"n"}

@@ -16,8 +16,7 @@ from agent.boards.rules.base import Group
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
-from agent.errors import ExchangeRefused, StoreError
-from agent.repair import cell_scrubber
+from agent.errors import ExchangeRefused
 from agent.repair.page_compare import Findings
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
@@ -117,7 +116,7 @@ DAMAGES: dict[str, tuple[str, Any]] = {
         b"only-us",
     ),
     "a deleted cell of its own": ("DELETE FROM cells WHERE member = ?", b"only-eu"),
-    "a bucket": ("UPDATE buckets SET print = print + 5 WHERE id = ?", 17),
+    "the sum of a run": ("UPDATE spaces SET print = print + 5 WHERE id = ?", 1),
     "the root": ("UPDATE state SET root = root + 5 WHERE ? = 1", 1),
     "a total": ("UPDATE totals SET score = score + 50 WHERE member = ?", b"m9"),
     "a deleted total": ("DELETE FROM totals WHERE member = ?", b"m9"),
@@ -167,24 +166,11 @@ async def test_two_recounts_at_once_put_a_sum_right_once(tmp_path: Path) -> None
         await fill(tmp_path, agents)
         cell_scrubber = agents["eu"].cell_scrubber
         for number in range(5):
-            wrong = "UPDATE buckets SET print = print + 5, cells = cells + 1 WHERE id = ?"
-            assert edit(file_of(tmp_path, "eu"), wrong, 17 + number) == 1
+            wrong = "UPDATE spaces SET print = print + 5, cells = cells + 1 WHERE id = ?"
+            assert edit(file_of(tmp_path, "eu"), wrong, 1 + number % 2) == 1
             found = await asyncio.gather(*(cell_scrubber.recount_and_correct() for _ in range(4)))
             assert sum(bool(each) for each in found) == 1
             assert not await cell_scrubber.recount()
-
-
-async def test_a_recount_ends_where_very_much_is_written_meanwhile(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """SQLite keeps all of that for as long as it reads one moment."""
-    async with running(tmp_path, "a") as agent:
-        await agent.add("m", 1)
-        await agent.readers.flush()
-        assert not await agent.cell_scrubber.recount()
-        monkeypatch.setattr(cell_scrubber, "WAL_BYTES_MAX", 0)
-        with pytest.raises(StoreError, match="tried again later"):
-            await agent.cell_scrubber.recount()
 
 
 async def test_damage_to_a_stopped_agent_is_mended(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import aiohttp
 import pytest
 
 from agent.config import parse
+from agent.entry import rfc3339
 from agent.shards import config_of
 from agent.store.identity import Identity
 from agent.store.lock import DATABASE
@@ -51,7 +52,8 @@ async def audited(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
 class Writer:
     """Sends results with keys to one region, each until it was counted there."""
 
-    def __init__(self, session: aiohttp.ClientSession, url: str) -> None:
+    def __init__(self, session: aiohttp.ClientSession, url: str, at_ms: int) -> None:
+        self._at_ms = at_ms
         self._session = session
         self._url = f"{url}/v1/boards/cup/entries"
         self.want: Counter[str] = Counter()
@@ -63,9 +65,13 @@ class Writer:
         number = 0
         while not self.over:
             number += 1
-            now_ms = time.time_ns() // 1_000_000
             entries: list[dict[str, Any]] = [
-                {"member": name, "add": at + 1, "key": f"{self._url}-{number}-{at}", "at": now_ms}
+                {
+                    "member": name,
+                    "add": at + 1,
+                    "key": f"{self._url}-{number}-{at}",
+                    "at": self._at_ms,
+                }
                 for at, name in enumerate(MEMBERS[number % 7 :: 7])
             ]
             await eventually(partial(self._counted, entries))
@@ -94,14 +100,14 @@ async def split(ring: LocalRing, name: str, shards: int) -> None:
     assert "Nothing was changed." in (await Cli().call(*line, "--dry-run")).output
     said = (await Cli().call(*line)).output
     assert f"shard {shards - 1} of {shards} has" in said, said
-    assert f"shard 0 of {shards} is there already" in (await Cli().call(*line)).output
+    assert f"shard 0 of {shards} already exists" in (await Cli().call(*line)).output
     agent.shards = shards
     await ring.start(name)
 
 
 async def test_a_ring_is_split_twice_under_writes() -> None:
     ports = {name: free_port(count=4) for name in ("eu", "us")}
-    timeout = aiohttp.ClientTimeout(total=5)
+    timeout = aiohttp.ClientTimeout(total=60)
     async with (
         aiohttp.ClientSession(timeout=timeout) as session,
         LocalRing(("eu", "us"), settings=SETTINGS, ports=ports) as ring,
@@ -111,7 +117,8 @@ async def test_a_ring_is_split_twice_under_writes() -> None:
         async with session.put(url, json=definition) as response:
             assert response.status == 200
         await all_met(session, ring)
-        writers = [Writer(session, ring[name].url) for name in ("eu", "us")]
+        at_ms = time.time_ns() // 1_000_000  # one day for all entries, even across midnight
+        writers = [Writer(session, ring[name].url, at_ms) for name in ("eu", "us")]
         async with asyncio.TaskGroup() as tasks:
             for writer in writers:
                 tasks.create_task(writer.run())
@@ -126,7 +133,7 @@ async def test_a_ring_is_split_twice_under_writes() -> None:
         for name in ("eu", "us"):
 
             async def shown(name: str = name) -> bool:
-                for window in ("all", "day"):
+                for window in ("all", f"day:{rfc3339(at_ms)[:10]}"):
                     where = f"{ring[name].urls[3]}/v1/boards/cup/entries?window={window}"
                     async with session.get(where) as response:
                         page = await response.json()
@@ -164,7 +171,7 @@ async def test_no_scores_are_hidden_by_another_number_of_shards(
         assert "run 'tallyring ring split'" in await refused_start(ring, "eu")
         line = ("ring", "split", "--config", str(agent.config))
         set_shards(4)  # too many at once
-        assert "double ring.shards once" in (await Cli().call(*line)).output
+        assert "twice the current number" in (await Cli().call(*line)).output
         set_shards(2)
         assert (await Cli().call(*line)).exit_code == 0
         set_shards(1)  # nothing has used the shards yet

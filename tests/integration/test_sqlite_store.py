@@ -52,7 +52,7 @@ STATEMENTS = [
     "INTO cursors",
     "INTO seen",
     "INTO fences",
-    "UPDATE buckets",
+    "UPDATE spaces",
     "UPDATE state",
     "COMMIT",
 ]
@@ -326,7 +326,7 @@ def test_the_settings_that_durability_stands_on(on_disk: SqliteBench) -> None:
         "UPDATE state SET root = 0.5",
         "UPDATE state SET facts = 'x'",
         "UPDATE state SET burnt = x'ff'",
-        "UPDATE buckets SET print = 'x' WHERE id = 3",
+        "UPDATE spaces SET print = 'x' WHERE id = 3",
     ],
 )
 def test_a_number_that_is_none_any_more_is_damage(tmp_path: Path, change: str) -> None:
@@ -338,7 +338,7 @@ def test_a_number_that_is_none_any_more_is_damage(tmp_path: Path, change: str) -
         file.execute("INSERT INTO cursors VALUES (5, 'a', 5)")
         file.execute("INSERT INTO seen VALUES (5, 5)")
         file.execute("INSERT INTO fences VALUES (5, 5, 5)")
-        file.execute("INSERT OR IGNORE INTO buckets VALUES (3, 0, 0)")
+        file.execute("INSERT OR IGNORE INTO spaces VALUES (3, x'ff', 0, 0, 0)")
         file.commit()
         SqliteStore(path, IDENTITY).close()
         file.execute(change)

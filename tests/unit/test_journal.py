@@ -6,14 +6,13 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from agent.replica.exchange import Boot
 from agent.store import journal as journal_module
 from agent.store.journal import Changes, Journal, Numbers, Segment, opened, segments
 
-FROZEN: str = json.loads(
-    (Path(__file__).parents[1] / "golden" / "journal-v1.json").read_text("utf-8")
-)["segment"]
+GOLDEN = Path(__file__).parents[1] / "golden"
 CHANGES = Changes(
     number=7,
     lsn=41,
@@ -31,20 +30,28 @@ CHANGES = Changes(
 )
 
 
+BY_VERSION = {1: CHANGES, 2: replace(CHANGES, dropped=[b"expired"])}
+
+
+def frozen(version):
+    return json.loads((GOLDEN / f"journal-v{version}.json").read_text("utf-8"))["segment"]
+
+
 def test_golden_bytes(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "t.db", Boot(3, 99))
     journal.begin(7)
-    journal.append(CHANGES)
-    assert journal.segment.path.read_bytes().hex() == FROZEN
+    journal.append(BY_VERSION[2])
+    assert journal.segment.path.read_bytes().hex() == frozen(2)
 
 
-def test_golden_bytes_are_read(tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", BY_VERSION)
+def test_golden_bytes_are_read(tmp_path: Path, version: int) -> None:
     file = tmp_path / "t.db-commits-1"
-    file.write_bytes(bytes.fromhex(FROZEN))
+    file.write_bytes(bytes.fromhex(frozen(version)))
     segment = opened(file)
     (changes,) = segment.changes()
     assert (segment.boot, segment.first) == (Boot(3, 99), 7)
-    assert changes == CHANGES
+    assert changes == BY_VERSION[version]
 
 
 def test_the_next_segment_is_found_where_one_is_flushed_meanwhile(

@@ -11,7 +11,7 @@ import pytest
 from agent.boards.catalog import Catalog
 from agent.crdt.cell import Row
 from agent.replica.membership import Ring
-from agent.replica.state import Alarms, Outcome, State
+from agent.replica.state import State
 from agent.store.memtable import Memtable, View
 
 SPACE = b"space"
@@ -36,8 +36,7 @@ def test_a_space_is_looked_at_while_members_come() -> None:
     def enter_members() -> None:
         for number in range(MEMBERS):
             row = Row(SPACE, b"%d" % number, b"B", 1, 0, b"", 5, 1)
-            memtable.put(number, number, Outcome(STATE, [row], {}, Alarms()), 0)
-            memtable.places()
+            memtable.put(number, number, [row], {})
 
     with ThreadPoolExecutor(1) as threads:
         entered = threads.submit(enter_members)
