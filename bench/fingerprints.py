@@ -61,7 +61,7 @@ def _scrub(path: Path) -> list[Figure]:
                 after = page.upto
         compared = cells / (time.process_time() - began)
         began = time.process_time()
-        sums = recount(snapshot, lambda _cells: None)
+        sums = recount(snapshot)
         return [
             Figure("cells read and checked for a comparison", "cells/s", (compared,)),
             Figure("cells recounted", "cells/s", (sums.cells / (time.process_time() - began),)),
