@@ -19,13 +19,17 @@ import secrets
 import shutil
 import signal
 import tempfile
+import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 import aiohttp
 
+from agent.errors import StoreError
+from agent.store.lock import locked
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import AgentProcess, LocalAgent, free_port, has_loopback_addresses
 from cluster.local_ring.proxy import Proxy
@@ -183,6 +187,9 @@ class LocalRing:
         agent.process.kill()
         agent.process.wait()
         agent.process = None
+        if agent.shards > 1:  # shard processes outlive their supervisor briefly, and still write
+            for database in agent.databases:
+                _wait_unlocked(database.parent)
 
     def pause(self, name: str) -> None:
         """Suspend an agent with SIGSTOP; its connections stay open."""
@@ -327,6 +334,15 @@ class LocalRing:
 async def _is_known(session: aiohttp.ClientSession, url: str) -> bool:
     async with session.get(url) as response:
         return response.status == 200
+
+
+def _wait_unlocked(folder: Path) -> None:
+    """Wait up to STOP_S for the process that holds a data folder to exit."""
+    deadline_s = time.monotonic() + STOP_S
+    while folder.exists() and time.monotonic() < deadline_s:
+        with suppress(StoreError), locked(folder):
+            return
+        time.sleep(POLL_S)
 
 
 def _require_empty(folder: Path) -> None:
