@@ -1,12 +1,16 @@
 """The optional replicated features that this version implements.
 
 Every agent advertises these names in its membership record. Before writing something that older
-agents would misread, check `Ring.agents_lacking`. Names are permanent, and must be short: the whole
+agents would misread, call `Ring.require`. Names are permanent, and must be short: the whole
 record, including the URL, is limited to BODY_BYTES_MAX.
 """
 
 from __future__ import annotations
 
 OMISSION_MARKS = "omissions"  # reports a certificate that omits a writer as a conflict
+DECIMALS = "decimals"
+COLUMNS = "columns"
+BEST_OF = "best_of"
+CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 
-FEATURES = frozenset({OMISSION_MARKS})
+FEATURES = frozenset({OMISSION_MARKS, DECIMALS, COLUMNS, BEST_OF, CALENDARS})

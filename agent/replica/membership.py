@@ -21,7 +21,7 @@ from agent.crdt.cell import Key, Row, Value
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind, incarnation_of, slot_of_one, slot_of_replica
 from agent.crdt.space import RING_SPACE
-from agent.errors import NotFound, RemovedAgent
+from agent.errors import Conflict, NotFound, RemovedAgent
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.exchange import Boot
 
@@ -152,6 +152,16 @@ class Ring:
     def agents_lacking(self, feature: str) -> list[str]:
         """Return the sorted names of active or leaving agents that do not advertise `feature`."""
         return [agent.name for agent in self.active() if feature not in agent.features]
+
+    def require(self, feature: str) -> None:
+        """Raise `feature_unsupported` unless every active agent advertises `feature`."""
+        if lacking := self.agents_lacking(feature):
+            agents = "agent" if len(lacking) == 1 else "agents"
+            raise Conflict(
+                "feature_unsupported",
+                f"feature {feature!r} is not supported by {agents} {', '.join(map(repr, lacking))}",
+                hint="upgrade every agent of the ring first",
+            )
 
     def former_urls(self) -> set[str]:
         """The URLs of removed agents at which no other agent is now."""
