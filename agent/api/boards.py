@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from agent.api.answers import answer_from, time_text
+from agent.api.board_patch import DefinitionPatch, patched
 from agent.api.call import Call
 from agent.api.final_lookup import generation_of
 from agent.api.http.bodies import tags_in
@@ -40,7 +41,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARD_NAME
 from agent.entry import name_bytes, rfc3339
-from agent.errors import Malformed, NotFound
+from agent.errors import Conflict, Malformed, NotFound
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
 from agent.replica.state import WorkingSet
@@ -209,7 +210,7 @@ SHARD_KEYS_SHUT = ShardCall("keys_shut", str, bool)
     (Definition,),
     query=(PREVIEW,),
     headers=(EXPECTED,),
-    codes=("board_conflict", "out_of_range", "tie_budget", *CLOSED_CODES),
+    codes=("board_conflict", "out_of_range", "tie_budget", "feature_unsupported", *CLOSED_CODES),
     shard="policy",
 )
 async def define_board(call: Call) -> BoardAnswer:
@@ -225,6 +226,31 @@ async def define_board(call: Call) -> BoardAnswer:
 
 
 @Route(
+    "PATCH",
+    "/v1/boards/{board}",
+    "admin",
+    (DefinitionPatch,),
+    query=(PREVIEW,),
+    headers=(EXPECTED,),
+    codes=("unknown_board", *define_board.codes),
+    shard="policy",
+)
+async def update_board(call: Call) -> BoardAnswer:
+    """Change the named fields of a board's definition and keep the others."""
+    name, patch, queue = call.path("board"), await call.decode(DefinitionPatch), call.services.queue
+    while True:
+        board = queue.state.catalog.board(name)
+        assert board.definition is not None
+        check_expected(queue.state.catalog, name, _expected(call))
+        definition = _checked(patched(board.definition, patch, _shown(call, board).score))
+        try:
+            return await _change(call, Define(name, definition, frozenset({tag_of(board)})))
+        except Conflict:  # if another change came first, patch its result
+            if tag_of(queue.state.catalog.board(name)) == tag_of(board):
+                raise
+
+
+@Route(
     "POST",
     "/v1/boards/{board}/reset",
     "admin",
@@ -232,7 +258,14 @@ async def define_board(call: Call) -> BoardAnswer:
     body_required=False,
     query=(PREVIEW,),
     headers=(EXPECTED,),
-    codes=("unknown_board", "board_conflict", "out_of_range", "tie_budget", *CLOSED_CODES),
+    codes=(
+        "unknown_board",
+        "board_conflict",
+        "out_of_range",
+        "tie_budget",
+        "feature_unsupported",
+        *CLOSED_CODES,
+    ),
     shard="policy",
 )
 async def reset_board(call: Call) -> BoardAnswer:

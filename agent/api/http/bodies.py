@@ -27,7 +27,12 @@ from agent.text_files import TextFileError, decode_text
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
-_MEDIA = {JSON: JSON, MSGPACK: MSGPACK, "application/x-msgpack": MSGPACK}
+_MEDIA = {
+    JSON: JSON,
+    "application/merge-patch+json": JSON,
+    MSGPACK: MSGPACK,
+    "application/x-msgpack": MSGPACK,
+}
 _CHARSETS = {"utf-8", "utf8", "us-ascii"}
 _ENCODINGS = {"gzip", "deflate", "identity"}
 GZIP_MEMBERS_MAX = 16  # of one body: what is behind a member is copied for the next one

@@ -80,7 +80,7 @@ class Route:
         variable parts and the query; None where the route takes no such URLs.
     """
 
-    method: Literal["GET", "PUT", "POST", "DELETE"]
+    method: Literal["GET", "PUT", "PATCH", "POST", "DELETE"]
     path: str
     scope: Scope | None
     bodies: tuple[Any, ...] = ()
