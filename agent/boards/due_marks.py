@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -11,9 +11,14 @@ from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import RetentionMark, RetentionMarks, series_window_of
 from agent.boards.windows.series import KEYS, Series, Window
 from agent.boards.windows.spec import name_of_id
+from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind
-from agent.crdt.space import decode_space
+from agent.crdt.space import decode_space, shape_prefix
 from agent.limits import CLOCK_OFF_MS, KEY_RETENTION_MS_MAX
+
+# How long a board's definition must be unchanged before removed windows are collected. By then
+# every window that holds cells has begun, and a series that is added again opens only later ones.
+REMOVED_KEEP_MS = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +44,7 @@ class _Line(NamedTuple):
 
 
 def due_marks(
-    spaces: Iterable[bytes],
+    spaces: Sequence[bytes],
     catalog: Catalog,
     marks: RetentionMarks,
     agent: str,
@@ -59,7 +64,7 @@ def due_marks(
             empty if none does. Nothing from it on is collected.
     """
     names = sorted(agents)
-    due = []
+    due = [*_for_removed(spaces, catalog, marks, agent, names, now_ms)]
     for line in _lines(spaces, catalog, now_ms):
         closing = line.closing
         if closing is not None and not marks.closed_by(agent, line.member, closing.id):
@@ -84,6 +89,55 @@ def due_marks(
             gone = before
         due.append(DueMark(Kind.COLLECTED, line.member, gone))
     return due
+
+
+def _for_removed(
+    spaces: Iterable[bytes],
+    catalog: Catalog,
+    marks: RetentionMarks,
+    agent: str,
+    agents: Sequence[str],
+    now_ms: int,
+) -> Iterator[DueMark]:
+    """The marks for series that were removed from their board's definition.
+
+    Each agent acknowledges the newest window with cells, and collects once all have. Nothing is
+    closed, because a concurrent definition that keeps the series may still win. Version 0.1 does
+    not acknowledge removed series, so it postpones collection without raising an alarm.
+    """
+    places = filter(None, map(series_window_of, spaces))
+    for series, newest in dict(sorted(places)).items():
+        if newest <= marks.collected(series) or not _was_removed(series, catalog, now_ms):
+            continue
+        missing = [name for name in agents if marks.window(Kind.ACK, series, name) < newest]
+        if missing and agent not in missing:
+            continue
+        kind = Kind.ACK if missing else Kind.COLLECTED
+        # The window's end is unknown without its definition. Repeating the previous end keeps the
+        # mark above earlier ones, by its id, and below those of a series that is added again.
+        previous = marks.of(kind, series).get(agent)
+        end_ms = 0 if previous is None else previous.end_ms
+        yield DueMark(kind, series, Window(newest, name_of_id(newest), end_ms, end_ms))
+
+
+def _was_removed(series: bytes, catalog: Catalog, now_ms: int) -> bool:
+    """Whether a series of a board's current generation is in none of its readable definitions."""
+    space = decode_space(series)
+    board = None if space is None else catalog.find(space.board)
+    if space is None or board is None or board.definition is None:
+        return False
+    if space.window == KEYS.name or space.generation != board.generation:
+        return False
+    if any(counted.marks == series for counted in board.counted):
+        return False
+    if any(
+        each.name == space.window and lost.prefix(each, board.generation) == shape_prefix(series)
+        for lost in board.overruled
+        for each in lost.series()
+    ):
+        return False
+    changed = max((value[1] for value in board.cells.values()), default=0)
+    return hybrid_clock.ms_of(changed) + REMOVED_KEEP_MS <= now_ms
 
 
 def _uncovered(line: _Line, mine: RetentionMark | None, vv: Mapping[int, int]) -> list[DueMark]:

@@ -212,6 +212,14 @@ def _mark_problems(agent: SimulatedAgent, row: Row, now_ms: int) -> list[str]:
     if board is None or board.definition is None:
         return [f"{agent.name} set a mark of a board that it does not know"]
     window = row.body.decode()
+    in_use = {counted.marks for counted in board.counted}
+    if row.slot[:1] == b"g" and row.member not in in_use and not window.startswith("keys:"):
+        # A removed series is due as soon as every agent has acknowledged it.
+        names = agent.state.ring.names()
+        acks = [agent.disk.value((*row[:2], b"a" + name.encode())) for name in names]
+        if all(ack is not None and ack[2] >= row.body for ack in acks):
+            return []
+        return [f"{agent.name} collected the removed {window} without every acknowledgement"]
     closes_ms, ends_ms = plain.times_of(board.definition, window)
     due_ms = ends_ms if row.slot[:1] == b"g" else closes_ms
     if due_ms > now_ms:
