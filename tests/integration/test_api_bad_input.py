@@ -156,7 +156,7 @@ DEFINITIONS: list[tuple[str, Any, int, str, str]] = [
     ("x", {"rule": "best", "grow_only": True}, 400, "malformed", "grow_only"),
     ("x", {"rule": "sum", "windows": []}, 400, "malformed", "windows"),
     ("x", {"rule": "sum", "windows": [{"name": "fortnight"}]}, 400, "malformed", "windows[0].name"),
-    ("x", {"rule": "sum", "windows": [{"name": "day"}] * 2}, 400, "malformed", "there twice"),
+    ("x", {"rule": "sum", "windows": [{"name": "day"}] * 2}, 400, "malformed", "listed twice"),
     (
         "x",
         {"rule": "sum", "windows": [{"name": "all", "zone": "Europe/Berlin"}]},
@@ -184,7 +184,7 @@ DEFINITIONS: list[tuple[str, Any, int, str, str]] = [
         {"rule": "sum", "windows": [{"name": "all"}, {"name": "season:now", **NOW}]},
         409,
         "board_conflict",
-        "begun",
+        "already started",
     ),
     ("x", {"rule": "sum", "score": {"min": 5, "max": 1}}, 400, "malformed", "score.min"),
     ("x", {"rule": "sum", "score": {"min": 0, "max": 1.5}}, 400, "malformed", "score.max"),

@@ -172,7 +172,7 @@ def test_what_the_numbers_depend_on_can_not_be_changed() -> None:
     eu = Region("eu")
     eu.put(SUM)
     for new in (BEST, Definition(rule="sum", order="low")):
-        with pytest.raises(Conflict, match="numbers depend") as caught:
+        with pytest.raises(Conflict, match="depend on it") as caught:
             eu.put(new)
         assert caught.value.code == "board_conflict"
     assert eu.put(Definition(rule="sum", grow_only=True, ties="last"))

@@ -133,8 +133,8 @@ def test_an_explanation_has_the_sum_and_the_number_of_entries() -> None:
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"rule": "sum", "min_entries": 2}, "min_entries: goes with rule 'mean', not with 'sum'"),
-        ({"rule": "mean", "grow_only": True}, "grow_only: goes with rule 'sum'"),
+        ({"rule": "sum", "min_entries": 2}, "min_entries: requires rule 'mean', not 'sum'"),
+        ({"rule": "mean", "grow_only": True}, "grow_only: requires rule 'sum'"),
     ],
 )
 def test_a_definition_that_contradicts_itself(fields: dict[str, Any], text: str) -> None:
