@@ -6,6 +6,7 @@ may be written in any order, and more than once.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -13,14 +14,15 @@ from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import ScoringRule, Standing
+from agent.boards.rules.base import Standing
 from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
-from agent.crdt.slot import Kind, slot_of_one
+from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
 from agent.crdt.total import NEVER_MS, Total, contribution
 from agent.projection.policy import FOLLOWED, policy_of
 from agent.replica.exchange import VersionVector
+from agent.store.recent import Batch
 from agent.store.snapshot import SqliteSnapshot
 
 COUNTED_CELLS = 5_000  # read at a time to count members
@@ -78,15 +80,6 @@ class Members:
     clamped: int = 0
 
 
-class _Line(NamedTuple):
-    """How the cells of one space count."""
-
-    placed: BoardWindow
-    rule: ScoringRule
-    kinds: frozenset[Kind]
-    register: bool
-
-
 def read_changes(snapshot: SqliteSnapshot, after: int, limit: int, catalog: Catalog) -> Changes:
     """The changes above the lsn `after`, from at most `limit` log entries of a snapshot."""
     entries = list(snapshot.changes_after(after, limit))
@@ -105,57 +98,68 @@ def changes_of(
     vv: VersionVector,
     catalog: Catalog,
 ) -> Changes:
-    """What log entries above the lsn `after` change in Redis, by the boards of a catalog.
-
-    Members of spaces that the catalog does not know are left out. They belong to a past generation,
-    or to a board whose definition comes later in the log and then has the board filled. Computed
-    windows, and buckets that are no window themselves, are left out too.
+    """As `changes_in`, for a reader that is behind and reads entries from the store.
 
     Args:
         entries: (lsn, row, the member's total where the row counts in one), in order; superseded
             ones have no row.
         newest_lsn, vv: of the state that the entries lead to.
     """
-    changed: dict[MemberKey, tuple[_Line, Value, Total | None]] = {}
-    lines: dict[bytes, _Line | None] = {}
-    own: list[Row] = []
+    rows: list[Row] = []
+    totals: dict[MemberKey, Total | None] = {}
     to = after
     for lsn, row, total in entries:
         to = lsn
-        if row is None:
-            continue
-        space = row[0]
-        if space not in lines:
-            if space in FOLLOWED:
-                own.append(row)
-                continue
-            lines[space] = _line_of(space, catalog)
-        line = lines[space]
-        if line is None or row[2][0] not in line.kinds:
-            continue
-        changed[row[:2]] = (line, row[3:6], total)
+        if row is not None:
+            rows.append(row)
+            if row[2][0] in TALLIED_KINDS:
+                totals[row[:2]] = total
     head = to == newest_lsn
-    members = []
+    changes = changes_in([Batch(after, rows, totals, frozenset())], to, vv if head else {}, catalog)
+    assert changes is not None
+    return replace(changes, head=head)
+
+
+def changes_in(
+    batches: Iterable[Batch], to: int, vv: VersionVector, catalog: Catalog
+) -> Changes | None:
+    """What finished batches, up to the head of the log at lsn `to`, change in Redis.
+
+    Members of spaces that the catalog does not know are left out. They belong to a past generation,
+    or to a board whose definition comes later in the log and then has the board filled. Computed
+    windows, and buckets that are no window themselves, are left out too.
+
+    Returns None if a row was logged again without its total, which then only the store has.
+    """
+    by_space: defaultdict[bytes, list[Row]] = defaultdict(list)
+    own: list[Row] = []
+    by_space.update(dict.fromkeys(FOLLOWED, own))
+    totals: dict[MemberKey, Total | None] = {}
+    for batch in batches:
+        totals.update(batch.totals)
+        for row in batch.rows:
+            by_space[row[0]].append(row)
+    members: list[Projected] = []
     clamped = 0
-    for (space, member), (line, value, total) in changed.items():
-        if line.register:
-            standing: Standing | None = line.rule.standing_in(value)
-        else:
-            standing = line.rule.standing(total)
-        members.append(_projected(space, member, line.placed.encoding, standing))
-        clamped += standing is not None and abs(standing[0]) > line.placed.encoding.score_limit
-    return Changes(members, own, frozenset(lines), to, head, vv if head else {}, clamped)
-
-
-def _line_of(space: bytes, catalog: Catalog) -> _Line | None:
-    """How the cells of a space count; None where no set follows them by itself."""
-    placed = catalog.placed(space)
-    if placed is None or not placed.counted.shown:
-        return None
-    rule = placed.board.scoring
-    if rule.sketched:
-        return None
-    return _Line(placed, rule, rule.kinds, rule.register is not None)
+    for space, rows in by_space.items():
+        placed = catalog.placed(space)
+        if placed is None or not placed.counted.shown or placed.board.scoring.sketched:
+            continue
+        rule, encoding = placed.board.scoring, placed.encoding
+        kinds, limit = rule.kinds, encoding.score_limit
+        for member, row in {row[1]: row for row in rows if row[2][0] in kinds}.items():
+            if rule.register is not None:
+                standing: Standing | None = rule.standing_in(row[3:6])
+            elif (owner := (space, member)) in totals:
+                standing = rule.standing(totals[owner])
+            else:
+                return None
+            members.append(_projected(space, member, encoding, standing))
+            if standing is not None and not -limit <= standing[0] <= limit:
+                clamped += 1
+    newest = {row[:3]: row for row in own}
+    own = [row for row in own if newest[row[:3]] is row]
+    return Changes(members, own, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped)
 
 
 def _projected(

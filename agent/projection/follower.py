@@ -15,7 +15,7 @@ import structlog
 from agent.boards.catalog import BoardWindow
 from agent.projection.backfill import Backfill
 from agent.projection.computed_windows import ComputedWindows
-from agent.projection.expected import Changes, changes_of, read_changes, read_projected
+from agent.projection.expected import Changes, changes_in, read_changes, read_projected
 from agent.projection.missing_keys import MissingKeys
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
@@ -24,11 +24,11 @@ from agent.projection.window import Included, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.keys import Claim, Fields, Watermark, least_as_of, least_vv
 from agent.ranks.scripts import Change
+from agent.store.recent import ROWS_MAX
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-RECENT_ENTRIES_MAX = 2_000  # taken from memory on the event loop: some milliseconds
 READ_ENTRIES_MAX = 5_000  # read from the log at a time: bounds the age of a batch
 
 
@@ -74,6 +74,11 @@ class Follower:
         if stamp is not None and vv.get(stamp[0], 0) >= stamp[1]:
             return True
         return lsn is not None and above_lsn < lsn <= upto_lsn
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether so much waits that a rest could let it drop out of the recent batches."""
+        return self._parts.state().lsn - self._writer.watermark.lsn > ROWS_MAX // 8
 
     def doubt(self) -> None:
         """Forget what Redis includes: its watermark is not the expected one."""
@@ -158,10 +163,11 @@ class Follower:
         state, now_ms = self._parts.state(), self._parts.now_ms()
         after, catalog = self._writer.watermark.lsn, self.windows.policy.catalog
         view = self._parts.readers.store.look()
-        recent = view.changes_after(after, RECENT_ENTRIES_MAX)
-        if recent is not None:
-            changes = changes_of(recent, after, view.state.lsn, view.state.vv, catalog)
-        else:
+        changes = None
+        batches = [] if after == view.state.lsn else view.recent.since(after)
+        if batches is not None:
+            changes = changes_in(batches, view.state.lsn, view.state.vv, catalog)
+        if changes is None:
             changes = await self._parts.read(
                 read_changes, after=after, limit=READ_ENTRIES_MAX, catalog=catalog
             )

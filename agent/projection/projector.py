@@ -419,7 +419,7 @@ class Projector:
             if self._phase == Phase.REBUILDING and not self._writer.holding:
                 self._enter(Phase.FOLLOWING)
             busy = await follower.backfill.sweep() or busy
-            if not busy:
+            if not (busy or follower.has_backlog):
                 await self._pace.pause()
 
     async def _catch_up(self, follower: Follower) -> bool:

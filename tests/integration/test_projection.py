@@ -255,7 +255,7 @@ async def test_a_superseded_write_is_ranked_only_with_what_superseded_it(
     agent: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follower, "READ_ENTRIES_MAX", 5)
-    monkeypatch.setattr(follower, "RECENT_ENTRIES_MAX", 5)
+    monkeypatch.setattr("agent.store.recent.ROWS_MAX", 5)
     agent.define("points", rule="latest")
     async with agent.projecting():
         await agent.projected("points")
