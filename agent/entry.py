@@ -72,6 +72,8 @@ KeyText = Annotated[
 Amount = Annotated[
     int | float, msgspec.Meta(extra_json_schema={"minimum": -SCORE_MAX, "maximum": SCORE_MAX})
 ]
+Score: TypeAlias = int | float | dict[str, int | float]
+"""A score in the API: a number, or a number per column (agent/boards/score_format.py)."""
 Time = int | float | Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 
 
@@ -80,7 +82,8 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
 
     Set `add` on `sum`, `mean` and `trend` boards, `score` on `best` and `latest` boards, and
     `actor` on `distinct` and `unique` boards. On `distinct` boards, `present: false` removes the
-    actor.
+    actor. On a board with `columns`, `add` and `score` are objects with a number per column; `add`
+    may omit columns.
 
     `at` is the event time as RFC 3339 or Unix milliseconds and defaults to the agent's clock. `key`
     is an idempotency key. `data` is up to 1 KiB of JSON that is returned with the score. Integers
@@ -88,8 +91,8 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     """
 
     member: Name
-    add: Amount | None = None
-    score: Amount | None = None
+    add: Amount | dict[str, Amount] | None = None
+    score: Amount | dict[str, Amount] | None = None
     actor: Name | None = None
     present: bool | None = None
     at: Time | None = None
@@ -171,7 +174,7 @@ def time_in(key: str) -> int | None:
     return None
 
 
-def integer(number: int | float, field: str) -> int:
+def integer(number: int | float, field: str, hint: str = "") -> int:
     """The integer behind a JSON number; `236.0` is one, `236.5` is not.
 
     Raises:
@@ -180,7 +183,7 @@ def integer(number: int | float, field: str) -> int:
     """
     if isinstance(number, float):
         if not number.is_integer():
-            raise Malformed(f"{number!r} is not an integer", field=field)
+            raise Malformed(f"{number!r} is not an integer", field=field, hint=hint)
         number = int(number)
     if not -SCORE_MAX <= number <= SCORE_MAX:
         raise OutOfRange(

@@ -14,6 +14,19 @@ import msgspec
 
 from agent.boards.rules.base import NOT_NEGATIVE, ScoringRule, Settings
 from agent.boards.rules.registry import RULES
+from agent.boards.score_format import (
+    COLUMNS_MAX,
+    DECIMAL_UNITS_MAX,
+    GUARD_BITS,
+    INTEGERS,
+    Column,
+    Decimals,
+    ScoreFormat,
+    checked_columns,
+    format_of,
+    from_units,
+    to_units,
+)
 from agent.boards.windows.series import Series
 from agent.boards.windows.spec import (
     Duration,
@@ -26,7 +39,8 @@ from agent.boards.windows.spec import (
 )
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
-from agent.entry import Amount, Numbers, Whole, rfc3339
+from agent.crdt.result import BEST_OF_MAX
+from agent.entry import Amount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
 from agent.limits import BODY_BYTES_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX, WINDOWS_MAX
 
@@ -72,7 +86,7 @@ class Definition(
     - `order`: whether high or low scores rank first.
     - `grow_only`: on a `sum` board, reject negative increments.
     - `ties`: how equal scores are ranked. Defaults to `first`, or to `member` for the rules
-      `distinct`, `unique` and `trend`, which store no timestamps.
+      `distinct`, `unique` and `trend`, which store no timestamps, or to `shared` with `columns`.
     - `windows`: the time windows in which entries are counted.
     - `score`: the allowed score range. The default depends on `rule` and `ties`.
     - `rate`: the per-member rate limit.
@@ -80,6 +94,9 @@ class Definition(
     - `key_retention`: how long idempotency keys are kept (default 1 hour, maximum 7 days).
     - `half_life`: on a `trend` board, the time in which an entry's weight halves.
     - `min_entries`: on a `mean` board, the entries a member needs to be ranked (default 1).
+    - `decimals`: the number of decimal places in entries and scores, which remain exact.
+    - `columns`: up to four ranking criteria, most significant first, instead of a single score.
+    - `best_of`: on a `sum` or `mean` board that keeps results, count only each member's best N.
     """
 
     rule: Rule
@@ -96,6 +113,15 @@ class Definition(
     key_retention: Duration | None = None
     half_life: Duration | None = None
     min_entries: Annotated[Whole, msgspec.Meta(ge=1, le=1_000_000)] | None = None
+    decimals: Decimals | None = None
+    columns: (
+        Annotated[
+            tuple[Column, ...],
+            msgspec.Meta(extra_json_schema={"minItems": 1, "maxItems": COLUMNS_MAX}),
+        ]
+        | None
+    ) = None
+    best_of: Annotated[Whole, msgspec.Meta(ge=1, le=BEST_OF_MAX)] | None = None
 
     @property
     def rule_type(self) -> type[ScoringRule]:
@@ -114,8 +140,25 @@ class Definition(
                 self.half_life_ms,
                 self.min_entries or 1,
                 self.key_retention_ms,
+                self.score_format,
+                self.entry_format,
+                int(self.best_of or 0),
             )
         )
+
+    @property
+    def entry_format(self) -> ScoreFormat:
+        """The format of the amounts in entries."""
+        if self.columns:
+            return format_of(0, self.columns, GUARD_BITS if self.rule == "sum" else 0)
+        return format_of(int(self.decimals)) if self.decimals else INTEGERS
+
+    @property
+    def score_format(self) -> ScoreFormat:
+        """The format of scores. Only a mean has more decimal places than its entries."""
+        if self.decimals:
+            return format_of(int(self.decimals) + self.rule_type.extra_decimals)
+        return self.entry_format if self.columns else INTEGERS
 
     @property
     def low(self) -> bool:
@@ -127,6 +170,8 @@ class Definition(
         """Which member ranks higher at the same score, declared or by default."""
         if self.ties is not None:
             return self.ties
+        if self.columns:
+            return "shared"
         return "first" if self.rule_type.timed else "member"
 
     @property
@@ -152,12 +197,24 @@ class Definition(
             "min_entries": self.min_entries,
         }
 
+    @property
+    def named_shaping(self) -> dict[str, object]:
+        """As `shaping`, for the options that enter the shape by name. New options go here."""
+        columns = self.columns and [msgspec.structs.astuple(each) for each in self.columns]
+        return {"decimals": self.decimals, "columns": columns, "best_of": self.best_of}
+
     def score_range(self) -> tuple[int, int]:
-        """The least and the greatest score, declared or by default (docs/api.md)."""
+        """The least and the greatest stored score, declared or by default."""
+        if self.columns:
+            return self.score_format.capacity
         if self.score is not None:
+            if self.decimals:
+                stored = self.score_format.stored
+                return stored(self.score.min), stored(self.score.max)
             return int(self.score.min), int(self.score.max)
         if self.tie_order not in TIMED_TIES:
-            return -SCORE_MAX, SCORE_MAX
+            limit = DECIMAL_UNITS_MAX if self.decimals else SCORE_MAX
+            return -limit, limit
         return NOT_NEGATIVE if self.grow_only else self.rule_type.default_range
 
     def counted(self) -> list[tuple[Series, bool]]:
@@ -192,18 +249,22 @@ def check(definition: Definition) -> Definition:
             hint="use 'member' (the default) or 'shared'",
         )
     windows = _checked_windows(definition)
+    columns = _checked_columns(definition)
+    _check_best_of(definition)
     score = definition.score
     if score is not None:
         if not rule.timed:
             raise Malformed(f"score: rule {rule.name!r} does not support a score range")
-        low, high = _bound(score.min, "score.min"), _bound(score.max, "score.max")
+        decimals = definition.score_format.decimals
+        low = from_units(to_units(score.min, decimals, "score.min"), decimals)
+        high = from_units(to_units(score.max, decimals, "score.max"), decimals)
         if low > high:
             raise Malformed(f"score.min: {low} is greater than score.max ({high})")
         score = ScoreRange(low, high)
     if definition.results is not None and any(spec.endless for spec in windows):
         raise Malformed(
             "results: 'keep' requires windows that end",
-            hint="replace 'all' with day, week, month or a season",
+            hint="replace 'all' with day, week, month, year or a season",
         )
     default_ties = msgspec.structs.replace(definition, ties=None).tie_order
     return msgspec.structs.replace(
@@ -214,7 +275,39 @@ def check(definition: Definition) -> Definition:
         key_retention=_key_retention(definition),
         half_life=_half_life(definition, windows),
         min_entries=int(definition.min_entries or 1) if (definition.min_entries or 1) > 1 else None,
+        decimals=int(definition.decimals or 0) or None,
+        columns=columns,
+        best_of=int(definition.best_of or 0) or None,
     )
+
+
+def _checked_columns(definition: Definition) -> tuple[Column, ...] | None:
+    if definition.columns is None:
+        return None
+    for field, is_set, hint in (
+        ("order", definition.low, "set `order` on each column"),
+        ("decimals", definition.decimals, "set `decimals` on each column"),
+        ("score", definition.score, "set `min` and `max` on each column"),
+        ("grow_only", definition.grow_only, "a `min` of 0 prevents negative totals"),
+    ):
+        if is_set:
+            raise Malformed(f"{field}: cannot be combined with columns", hint=hint)
+    guard_bits = definition.entry_format.guard_bits
+    if guard_bits and any(spec.slides for spec in definition.windows):
+        raise Malformed(
+            "columns: a 'sum' board with columns does not support sliding windows",
+            hint="ranges can't be enforced across buckets; use day, week, month, year or a season",
+        )
+    return checked_columns(definition.columns, guard_bits)
+
+
+def _check_best_of(definition: Definition) -> None:
+    if definition.best_of is None:
+        return
+    if definition.results is None:
+        raise Malformed("best_of: requires results 'keep'", hint="in the CLI, add --keep-results")
+    if (definition.min_entries or 1) > definition.best_of:
+        raise Malformed("min_entries: exceeds best_of, so no member would be ranked")
 
 
 def _check_options(definition: Definition) -> None:
@@ -252,6 +345,11 @@ def _checked_windows(definition: Definition) -> tuple[WindowSpec, ...]:
                 f" {other.name!r} uses {counted}s in {other.zone}",
                 hint="use the same zone for both",
             )
+        if other.reset_hour != spec.reset_hour:
+            raise Malformed(
+                f"windows[{index}].reset_hour: {spec.name!r} and {other.name!r} share their days",
+                hint="use the same reset_hour for both",
+            )
     return windows
 
 
@@ -278,23 +376,17 @@ def _within(text: str, field: str, most_ms: int) -> int:
     return ms
 
 
-def _bound(number: int | float, field: str) -> int:
-    if isinstance(number, float) and not number.is_integer():
-        raise Malformed(f"{field}: {number!r} is not an integer")
-    if not -SCORE_MAX <= number <= SCORE_MAX:
-        raise OutOfRange("out_of_range", f"{field}: exceeds the limit of +-{SCORE_MAX} (2^53 - 1)")
-    return int(number)
-
-
 def shape_of(definition: Definition, series: Series) -> bytes:
     """The 8-byte digest of what the numbers in the windows of one series depend on.
 
     blake2b-8 over the msgpack array [format, rule, order, results, zone, start_ms, end_ms], and
     [half-life in ms] or [min_entries] where there is one; zone and bounds are what
-    `Series.shape_parts` says.
+    `Series.shape_parts` says. A map of the `named_shaping` options follows if any is set.
     """
     rule, order, results, *options = definition.shaping.values()
     given = [option for option in options if option is not None]
+    if named := {name: value for name, value in definition.named_shaping.items() if value}:
+        given.append(named)
     packed: bytes = msgpack.packb([1, rule, order, results or "", *series.shape_parts, *given])
     return hashlib.blake2b(packed, digest_size=8).digest()
 
@@ -305,18 +397,16 @@ def changeable(old: Definition, new: Definition, board: str) -> None:
     Raises:
         Conflict: (`board_conflict`) what the stored numbers depend on would change.
     """
-    for field, value in old.shaping.items():
-        if value != new.shaping[field]:
-            raise _depends(field, board, getattr(old, field))
-    parts = {series.name: series.shape_parts for series, _ in old.counted()}
+    proposed = new.shaping | new.named_shaping
+    for field, value in (old.shaping | old.named_shaping).items():
+        if value != proposed[field]:
+            raise _depends(field, board, msgspec.to_builtins(getattr(old, field)))
+    parts = {series.name: series.fixed_options() for series, _ in old.counted()}
     for index, spec in enumerate(new.windows):
         series = series_of(buckets_of(spec)[0] if spec.slides else spec)
-        before = parts.get(series.name)
-        if before is not None and before != series.shape_parts:
-            zone = before[0] != series.shape_parts[0]
-            had = before[0] if zone else f"{rfc3339(before[1])} to {rfc3339(before[2])}"
-            field = "zone" if zone else "start, end"
-            raise _depends(f"windows[{index}].{field}", board, had)
+        for field, value in parts.get(series.name, {}).items():
+            if value != series.fixed_options()[field]:
+                raise _depends(f"windows[{index}].{field}", board, value)
 
 
 def _depends(field: str, board: str, before: object) -> Conflict:
@@ -347,8 +437,8 @@ def opening(
             if series.name in opens:
                 opens_ms[series.name] = opens[series.name]
             continue
-        only = series.window(series.name)  # of `all` and of a season, also when it is over
-        if series.endless or (only is not None and only.start_ms <= now_ms):
+        only = series.window(series.name)  # of `all` and of a season
+        if series.endless or (only is not None and only.start_ms <= now_ms < only.end_ms):
             raise Conflict(
                 "board_conflict",
                 f"windows: {series.name!r} has already started, so it would miss earlier entries"

@@ -37,7 +37,8 @@ import msgpack
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import SUM_MODULUS
-from agent.boards.score_encoding import EXACT_BITS, TICKS_MS, ScoreEncoding
+from agent.boards.score_encoding import TICKS_MS, ScoreEncoding
+from agent.boards.score_format import EXACT_BITS
 from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name

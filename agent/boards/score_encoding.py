@@ -17,11 +17,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from agent.boards.definition import TIMED_TIES, Definition
+from agent.boards.score_format import EXACT_BITS
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import buckets_of, series_of
 from agent.errors import OutOfRange
 
-EXACT_BITS = 53
 HEADROOM_BITS_MAX = 10  # keeps composites within a signed 64-bit integer
 TICKS_MS = (1, 1_000, 60_000)
 
@@ -108,12 +108,18 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
                 ties, definition.low, b, window.start_ms, tick_ms, max(0, headroom)
             )
     needed = (span_ms // TICKS_MS[-1]).bit_length()
+    if definition.columns:
+        subject, remedy = "columns: the ranges use", f"the columns by {needed - b} bits"
+    else:
+        show, exponent = definition.score_format.show, EXACT_BITS - needed
+        limit = show(2**exponent - 1) if definition.decimals else f"(2^{exponent} - 1)"
+        subject = f"score: the range {show(low)}..{show(high)} uses"
+        remedy = f"score.min and score.max to +-{limit}"
     raise OutOfRange(
         "tie_budget",
-        f"score: the range {low}..{high} uses {bits} of 53 bits, leaving {b} to break ties;"
+        f"{subject} {bits} of 53 bits, leaving {b} to break ties;"
         f" window {window.name!r} needs {needed} bits at one-minute resolution",
-        hint=f"narrow score.min and score.max to +-(2^{EXACT_BITS - needed} - 1), or choose ties"
-        " 'shared' or 'member'",
+        hint=f"narrow {remedy}, or choose ties 'shared' or 'member'",
     )
 
 

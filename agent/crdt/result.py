@@ -18,16 +18,32 @@ from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.limits import CLOCK_MS_MAX, TIME_MS_MIN
 
+BEST_OF_MAX = 1_000
+
+
+def sum_rule(best_of: int) -> str:
+    """The rule that sums the N highest results, the -N lowest, or with 0 all of them."""
+    return f"s{best_of:+}" if best_of else "s"
+
+
+_BEST_OF = {"h": 0, "l": 0} | {sum_rule(n): n for n in range(-BEST_OF_MAX, BEST_OF_MAX + 1)}
+
 
 class Said(NamedTuple):
     """The body of a kept result.
 
     rule: how results add up: "s" (sum), "h" (the highest) or "l" (the lowest).
+        "s+N" and "s-N" are the sums of the N highest and the N lowest.
     """
 
     rule: str
     at_ms: int
     data: bytes
+
+    @property
+    def best_of(self) -> int:
+        """N or -N if only the best results are summed; otherwise 0."""
+        return _BEST_OF[self.rule]
 
 
 def result_slot(key: bytes) -> bytes:
@@ -51,7 +67,7 @@ def unpack(value: Value) -> Said:
     try:
         rule, at_ms, data = msgpack.unpackb(value[2])
         timed = type(at_ms) is int and TIME_MS_MIN <= at_ms <= CLOCK_MS_MAX
-        if rule in ("s", "h", "l") and timed and type(data) is bytes:
+        if rule in _BEST_OF and timed and type(data) is bytes:
             return Said(rule, at_ms, data)
     except (ValueError, TypeError, msgpack.UnpackException):
         pass

@@ -13,6 +13,7 @@ cells, and `total_of` is the definition that every way of keeping it has to agre
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
@@ -108,25 +109,72 @@ def with_registers(total: Total | None, before: bytes, after: bytes, *, new: boo
     return total_with((score + harmonic, reached_ms + zeros, False, slots + (2 if new else 0)))
 
 
+class ResultTotal:
+    """Adds up a member's results in any order.
+
+    A `Total` alone can't be extended on a `best_of` board, because a new result displaces another.
+    This also remembers the best N; of equal results, the earlier one counts.
+    """
+
+    __slots__ = ("_best", "_others")
+
+    def __init__(self, slots: Iterable[tuple[bytes, Value]] = ()) -> None:
+        self._others: Total | None = None
+        self._best: dict[int, list[tuple[int, int, bytes, int]]] = {}  # by `best_of`, best first
+        cells = [cell for cell in slots if cell[0][0] in (_RESULT, _RETRACTION)]
+        retracted = {slot[1:] for slot, _ in cells if slot[0] == _RETRACTION}
+        for slot, value in cells:
+            self.add(slot, value, retracted=slot[1:] in retracted)
+
+    def add(self, slot: bytes, value: Value, *, retracted: bool) -> None:
+        """Add a new cell. `retracted` is true for a retraction and for its result."""
+        said = None if retracted else result.unpack(value)
+        if said is not None and not said.best_of:
+            self._others = _with_said(self._others, value[1], said, 2)
+            return
+        self._others = more_cells(self._others, 1)
+        if said is not None:
+            best, score = self._best.setdefault(said.best_of, []), value[1]
+            insort(best, (-score if said.best_of > 0 else score, said.at_ms, slot, score))
+            del best[abs(said.best_of) :]
+
+    def gain(self, score: int, best_of: int) -> int:
+        """The change of the total if a result with this score were added."""
+        best = self._best.get(best_of, [])
+        if len(best) < abs(best_of):
+            return score
+        return (max if best_of > 0 else min)(0, score - best[-1][3])
+
+    def best_slots(self) -> set[bytes]:
+        """The slots of the best N results."""
+        return {slot for best in self._best.values() for _, _, slot, _ in best}
+
+    def total(self) -> Total | None:
+        """The total; None without cells."""
+        total = self._others
+        for best in self._best.values():
+            rises = [at_ms for _, at_ms, _, score in best if score > 0]
+            reached_ms = max(rises or [each[1] for each in best])
+            total = combine(total, Total(sum(each[3] for each in best), reached_ms, bool(rises), 0))
+        return total
+
+
 def of_results(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
     """The total of a member's results, from all of them and their retractions."""
-    cells = list(slots)
-    retracted = {slot[1:] for slot, _ in cells if slot[0] == _RETRACTION}
-    standing = [value for slot, value in cells if slot[0] == _RESULT and slot[1:] not in retracted]
-    count = sum(2 for slot, _ in cells if slot[0] in (_RESULT, _RETRACTION))
-    if not count:
-        return None
-    total = total_with((0, NEVER_MS, False, count))
-    for value in standing:
-        total = with_result(total, value, new=False)
-    return total
+    return ResultTotal(slots).total()
 
 
 def with_result(total: Total | None, value: Value, *, new: bool) -> Total:
-    """The total after one more result counts. `new`: its cell did not exist before."""
-    rule, at_ms, _ = result.unpack(value)
+    """The total after one more result counts. `new`: its cell did not exist before.
+
+    Results of a `best_of` board need `ResultTotal` instead.
+    """
+    return _with_said(total, value[1], result.unpack(value), 2 if new else 0)
+
+
+def _with_said(total: Total | None, score: int, said: result.Said, more_slots: int) -> Total:
     total = total or _NOTHING
-    score, slots = value[1], total.slots + (2 if new else 0)
+    rule, at_ms, slots = said.rule, said.at_ms, total.slots + more_slots
     if rule == "s":
         whole = combine(total, total_with((score, at_ms, score > 0, 0)))
         return total_with((whole.score, whole.reached_ms, whole.rose, slots))

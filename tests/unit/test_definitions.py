@@ -75,7 +75,7 @@ def test_bodies_are_frozen(golden: dict[str, Any]) -> None:
             "twice",
         ),
         (
-            {"rule": "sum", "windows": [{"name": "all"}, {"name": "year"}]},
+            {"rule": "sum", "windows": [{"name": "all"}, {"name": "decade"}]},
             Malformed,
             r"windows\[1\]",
         ),
@@ -253,7 +253,7 @@ def test_buckets_that_become_a_window_go_on_and_the_other_way_round() -> None:
 
 @pytest.mark.parametrize(
     ("added", "now_ms"),
-    [(ALL, NOW_MS), (SEASON, NOW_MS + 2 * DAY_MS), (SEASON, NOW_MS + 365 * DAY_MS)],
+    [(ALL, NOW_MS), (SEASON, NOW_MS + 2 * DAY_MS)],
 )
 def test_a_window_that_has_begun_and_never_begins_again_can_not_be_added(
     added: WindowSpec, now_ms: int
@@ -265,10 +265,11 @@ def test_a_window_that_has_begun_and_never_begins_again_can_not_be_added(
     assert "reset" in caught.value.hint
 
 
-def test_a_season_that_has_not_begun_can_be_added() -> None:
+@pytest.mark.parametrize("now_ms", [NOW_MS, NOW_MS + 365 * DAY_MS])
+def test_a_future_or_ended_season_can_be_added(now_ms: int) -> None:
     old = Definition(rule="sum", windows=(DAY,))
     new = Definition(rule="sum", windows=(DAY, SEASON))
-    assert opening(old, {}, new, "b", NOW_MS) == {"season:s4": NOW_MS}
+    assert opening(old, {}, new, "b", now_ms) == {"season:s4": now_ms}
 
 
 # --- sliding windows, scales ----------------------------------------------------------------------

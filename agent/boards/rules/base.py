@@ -13,13 +13,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, NoReturn, Protocol, TypeAlias
 
+from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
-from agent.crdt.total import Total, saturated, total_of
-from agent.entry import SECONDS, Entry, check_in_path, given_time, load_time_ms, time_ms
+from agent.crdt.total import ResultTotal, Total, saturated, total_of
+from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
     EntryError,
     Malformed,
@@ -43,7 +44,8 @@ class Settings(NamedTuple):
     """What a board's definition says to its rule.
 
     low: whether lower scores are better.
-    least, greatest: the range of scores.
+    least, greatest: the range of stored scores.
+    best_of: how many of a member's results count; 0: all.
     """
 
     low: bool
@@ -53,6 +55,9 @@ class Settings(NamedTuple):
     half_life_ms: int | None
     min_entries: int
     key_retention_ms: int
+    score_format: ScoreFormat = INTEGERS
+    entry_format: ScoreFormat = INTEGERS
+    best_of: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,6 +203,7 @@ class Counting:
         self.writer = writer
         self.effect = Effect(hlc)
         self.routing = writer.routing(board)
+        self._results: dict[MemberKey, ResultTotal] = {}
 
     def each(self, count: Callable[[int, Entry], dict[str, int]]) -> None:
         """Count every entry, given its place and itself; the score by window is the answer.
@@ -223,6 +229,12 @@ class Counting:
     def total(self, owner: MemberKey) -> Total | None:
         """The total of a member as the group has left it so far."""
         return self.effect.totals.get(owner) or self.cells.total(owner)
+
+    def results(self, owner: MemberKey) -> ResultTotal:
+        """A member's kept results, read once per group. The caller adds those that it writes."""
+        if owner not in self._results:
+            self._results[owner] = read_results(self.cells, owner)
+        return self._results[owner]
 
     def time_of(self, entry: Entry) -> int:
         """The time of an entry, or of its key; without either, now.
@@ -264,6 +276,17 @@ class Counting:
         check_in_path(name, field)
         if self.cells.erased(name):
             raise MemberErased(field)
+
+
+def result_groups(owner: MemberKey) -> list[SlotGroup]:
+    """The groups of a member's results and retractions."""
+    return [(*owner, bytes([kind])) for kind in (Kind.RESULT, Kind.RETRACTION)]
+
+
+def read_results(cells: Cells, owner: MemberKey) -> ResultTotal:
+    """Add up all of a member's results."""
+    rows = (row for group in result_groups(owner) for row in cells.rows_of(group))
+    return ResultTotal((row.slot, row.value) for row in rows)
 
 
 class Standing(NamedTuple):
@@ -317,6 +340,7 @@ class ScoringRule:
     unranked: why a member with entries may have no score; empty: it always has one.
     kept: the rule in its place on a board that keeps its results; None: it can't keep them.
     default_range: the least and the greatest score where ties go by time and none is declared.
+    extra_decimals: how many more decimal places a stored score has than an entry.
     """
 
     name: str
@@ -334,9 +358,11 @@ class ScoringRule:
     unranked = ""
     kept: type[ScoringRule] | None = None
     default_range = (-(2**27), 2**27 - 1)
+    extra_decimals = 0
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
+        self.format = settings.score_format
 
     @property
     def counts_by_agent(self) -> bool:
@@ -372,6 +398,24 @@ class ScoringRule:
     def count_entry(self, counting: Counting, place: int, entry: Entry) -> dict[str, int]:
         """Count one entry, or refuse it and change nothing; the score by window is the answer."""
         raise NotImplementedError
+
+    def checked_score(self, value: Score, field: str) -> int:
+        """Convert a client's score to a stored one within the board's range.
+
+        Raises:
+            Malformed, OutOfRange
+        """
+        settings = self.settings
+        if (
+            type(value) is int
+            and settings.least <= value <= settings.greatest
+            and self.format is INTEGERS
+        ):
+            return value
+        score = self.format.parse(value, field)
+        if not settings.least <= score <= settings.greatest:
+            refuse_range(field, score, score, settings)
+        return score
 
     # --- reading scores --------------------------------------------------------------------
 
@@ -477,11 +521,13 @@ def refusal(refused: Sequence[tuple[int, Refused]]) -> Refused:
     return first
 
 
-def refuse_range(field: str, number: int, score: int, least: int, greatest: int) -> NoReturn:
+def refuse_range(field: str, number: int, score: int, settings: Settings) -> NoReturn:
     """Refuse an entry that would take a score out of the board's range."""
+    show = settings.score_format.show
     raise OutOfRange(
         "out_of_range",
-        f"{number} would make the score {score}, outside the range {least}..{greatest}",
+        f"{settings.entry_format.show(number)} would make the score {show(score)}, outside the"
+        f" range {show(settings.least)}..{show(settings.greatest)}",
         field=field,
         hint="the board's definition sets the range with score.min and score.max",
     )

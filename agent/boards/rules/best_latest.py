@@ -17,14 +17,13 @@ from agent.boards.rules.base import (
     Slots,
     Standing,
     refuse_fields,
-    refuse_range,
     strongest,
 )
 from agent.boards.rules.kept_results import KeptResults
 from agent.crdt import body, hybrid_clock
 from agent.crdt.cell import Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
-from agent.entry import Entry, given_time, integer, key_bytes, name_bytes
+from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX
 
@@ -81,7 +80,7 @@ class KeptBest(KeptResults):
     """`best` on a board that keeps its results."""
 
     name = "best"
-    options = frozenset({"results"})
+    options = frozenset({"results", "decimals", "columns"})
     default_range = NOT_NEGATIVE
 
     def __init__(self, settings: Settings) -> None:
@@ -102,7 +101,7 @@ class Best(Register):
     """
 
     name = "best"
-    options = frozenset({"results"})
+    options = frozenset({"results", "decimals", "columns"})
     kinds = frozenset({Kind.BEST})
     register = Kind.BEST
     kept = KeptBest
@@ -130,6 +129,7 @@ class Latest(Register):
     """
 
     name = "latest"
+    options = frozenset({"decimals", "columns"})
     kinds = frozenset({Kind.LATEST})
     register = Kind.LATEST
 
@@ -162,7 +162,4 @@ def score_in(entry: Entry, rule: ScoringRule) -> int:
         raise Malformed(f"a board with rule {rule.name!r} requires 'score'", field="add")
     if entry.score is None:
         raise Malformed(f"missing; a board with rule {rule.name!r} requires it", field="score")
-    score, (_, least, greatest, *_) = integer(entry.score, "score"), rule.settings
-    if not least <= score <= greatest:
-        refuse_range("score", score, score, least, greatest)
-    return score
+    return rule.checked_score(entry.score, "score")

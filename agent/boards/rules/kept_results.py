@@ -9,19 +9,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from agent.boards.rules.base import (
+    CountedBoard,
     Counting,
     Note,
     Part,
+    ReadSet,
     ScoringRule,
     Slots,
     Standing,
     Writer,
+    result_groups,
 )
 from agent.crdt import body, hybrid_clock, result
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.result import result_slot, retraction_slot
 from agent.crdt.slot import Kind, name_of
-from agent.crdt.total import NEVER_MS, Total, more_cells, with_result
+from agent.crdt.total import NEVER_MS, ResultTotal, Total, more_cells, with_result
 from agent.entry import Entry, check_in_path, given_time, key_bytes, name_bytes
 from agent.errors import Conflict, Malformed
 from agent.limits import DATA_BYTES_MAX
@@ -31,12 +34,14 @@ class KeptResults(ScoringRule):
     """What the rules of boards that keep their results have in common.
 
     letter: how the results of a board add up: see agent/crdt/result.py.
+    best_of: as `result.Said.best_of`.
     """
 
     kinds = frozenset({Kind.RESULT, Kind.RETRACTION})
     many_cells = True
     unranked = "all of its results were retracted"
     letter: str
+    best_of = 0
 
     def number(self, counting: Counting, entry: Entry) -> int:
         """The number that an entry's result holds.
@@ -48,6 +53,13 @@ class KeptResults(ScoringRule):
 
     def check_total(self, number: int, total: Total | None) -> None:
         """Refuse a result that would take its member's total out of the board's range."""
+
+    def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
+        """With `best_of`, also all results of each member."""
+        reads = super().reads(board, entries, writer)
+        for owner in reads.totals if self.best_of else ():
+            reads.groups.update(result_groups(owner))
+        return reads
 
     def slots(self, entry: Entry, writer: Writer) -> Sequence[bytes]:  # noqa: ARG002 -- one for all
         """The result of the entry's key, and its retraction."""
@@ -66,7 +78,7 @@ class KeptResults(ScoringRule):
         if given_time(entry) is None:
             raise Malformed("missing; an entry with a `key` requires the event time", field="at")
         at_ms = counting.time_of(entry)
-        data = body.pack(entry.data, "data", DATA_BYTES_MAX - 16)
+        data = body.pack(entry.data, "data", DATA_BYTES_MAX - 15 - len(self.letter))
         opened, closed, *_ = counting.routing.at(at_ms)
         routes = (*opened, *closed)
         known = [counting.value((s.space, member, result_slot(key))) for s in routes]
@@ -74,7 +86,9 @@ class KeptResults(ScoringRule):
         if stands is None:
             counting.routes(place, at_ms)  # refuses what no window takes
             for route in opened:
-                self.check_total(score, counting.total((route.space, member)))
+                owner = (route.space, member)
+                gain = counting.results(owner).gain(score, self.best_of) if self.best_of else score
+                self.check_total(gain, counting.total(owner))
             effect.hlc = hybrid_clock.tick(effect.hlc, counting.writer.now_ms)
             stands = result.of(effect.hlc, score, self.letter, at_ms, data)
         elif (stands[1], *result.unpack(stands)[1:]) == (score, at_ms, data):
@@ -93,7 +107,8 @@ class KeptResults(ScoringRule):
         ]
         for route, is_taken in zip(opened, taken, strict=False):
             if is_taken or not any(taken):
-                _keep(counting, (route.space, member), key, stands, retracted=is_taken)
+                keep = _keep_best if self.best_of else _keep
+                keep(counting, (route.space, member), key, stands, retracted=is_taken)
         # Where no result stands there is no score, not even 0.
         standings = [
             (route.window, self.standing(counting.total((route.space, member))))
@@ -116,6 +131,9 @@ class KeptResults(ScoringRule):
         """Each result and each retraction; a result that was taken back adds nothing."""
         cells = [row for row in rows if row.slot[0] in self.kinds]
         retracted = {row.slot[1:] for row in cells if row.slot[0] == Kind.RETRACTION}
+        best = None
+        if self.best_of:
+            best = ResultTotal((row.slot, row.value) for row in cells).best_slots()
         parts = []
         for row in cells:
             name = name_of(row.slot)
@@ -125,6 +143,8 @@ class KeptResults(ScoringRule):
             at_ms = result.unpack(row.value).at_ms
             if row.slot[1:] in retracted:
                 parts.append(Part("result, taken back", row.inc, None, at_ms, name))
+            elif best is not None and row.slot not in best:
+                parts.append(Part("result, dropped", row.inc, None, at_ms, name))
             else:
                 parts.append(Part("result", row.inc, self.amount(row.minor), at_ms, name))
         return parts
@@ -133,6 +153,19 @@ class KeptResults(ScoringRule):
 def _standing(bucket: Slots) -> Slots:
     retracted = {slot[1:] for slot, _ in bucket if slot[0] == Kind.RETRACTION}
     return [cell for cell in bucket if cell[0][0] == Kind.RESULT and cell[0][1:] not in retracted]
+
+
+def _keep_best(
+    counting: Counting, owner: MemberKey, key: bytes, value: Value, *, retracted: bool
+) -> None:
+    """As `_keep`, on a `best_of` board."""
+    cell = (*owner, result_slot(key))
+    if counting.value(cell) is None:
+        results = counting.results(owner)
+        results.add(cell[2], value, retracted=retracted)
+        total = results.total()
+        assert total is not None
+        counting.effect.values[cell], counting.effect.totals[owner] = value, total
 
 
 def _keep(

@@ -64,11 +64,14 @@ def check_entry(amount: int, settings: Settings) -> None:
         OutOfRange
     """
     if not -ADD_MAX <= amount <= ADD_MAX:
+        show = settings.entry_format.show
         raise OutOfRange(
-            "out_of_range", f"{amount} is beyond +-{ADD_MAX}, the limit of rule 'mean'", field="add"
+            "out_of_range",
+            f"{show(amount)} is beyond +-{show(ADD_MAX)}, the limit of rule 'mean'",
+            field="add",
         )
     if not settings.least <= amount * THOUSANDTHS <= settings.greatest:
-        refuse_range("add", amount, amount * THOUSANDTHS, settings.least, settings.greatest)
+        refuse_range("add", amount, amount * THOUSANDTHS, settings)
 
 
 def check_room(total: int) -> None:
@@ -91,6 +94,7 @@ class _Average(ScoringRule):
     name = "mean"
     plain_total = False
     selective = True
+    extra_decimals = 3
     unranked = "it has fewer entries than the board's `min_entries`"
 
     def standing(self, total: Total | None) -> Standing | None:
@@ -106,7 +110,7 @@ class _Average(ScoringRule):
 class KeptMean(_Average, KeptSum):
     """`mean` on a board that keeps its results."""
 
-    options = frozenset({"results", "min_entries"})
+    options = frozenset({"results", "min_entries", "decimals", "best_of"})
 
     def number(self, counting: Counting, entry: Entry) -> int:
         """The `add` of an entry, counted once."""
@@ -123,7 +127,7 @@ class KeptMean(_Average, KeptSum):
 class Mean(_Average, Sum):
     """The average of what was added to a member in all regions."""
 
-    options = frozenset({"results", "key_retention", "min_entries"})
+    options = frozenset({"results", "key_retention", "min_entries", "decimals", "best_of"})
     kept = KeptMean
 
     def count(self, counting: Counting) -> None:

@@ -7,7 +7,7 @@ key is known.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
@@ -19,22 +19,25 @@ from agent.boards.rules.base import (
     Part,
     ReadSet,
     ScoringRule,
+    Settings,
     Writer,
     records_are_full,
     refuse_fields,
     refuse_range,
 )
 from agent.boards.rules.kept_results import KeptResults
+from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, record_groups
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
-from agent.crdt import counter, hybrid_clock, idempotency_record
+from agent.crdt import counter, hybrid_clock, idempotency_record, result
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord, effect_of, record_of
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_replica
 from agent.crdt.total import Total, grown, saturated
 from agent.entry import (
     Entry,
+    Score,
     given_time,
     integer,
     key_bytes,
@@ -52,30 +55,36 @@ class KeptSum(KeptResults):
     """`sum` on a board that keeps its results."""
 
     name = "sum"
-    options = frozenset({"grow_only", "results"})
-    letter = "s"
+    options = frozenset({"grow_only", "results", "decimals", "columns", "best_of"})
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        self.best_of = -settings.best_of if settings.low else settings.best_of
+        self.letter = result.sum_rule(self.best_of)
 
     def number(self, counting: Counting, entry: Entry) -> int:
         """The `add` of an entry."""
         refuse_fields(entry, self.name, "score", "actor", "present")
-        amount = added(entry, self.name)
+        amount = added(entry, self.name, self.settings.entry_format)
         if amount < 0 and self.settings.grow_only:
-            _only_grows(amount, counting.board.name)
+            _only_grows(self.format.show(amount), counting.board.name)
         return amount
 
     def check_total(self, number: int, total: Total | None) -> None:
         """Refuse what would take the sum out of range; back into it is allowed."""
         least, greatest = self.settings.least, self.settings.greatest
         score = number if total is None else total.score + number
-        if (number > 0 and score > greatest) or (number < 0 and score < least):
-            refuse_range("add", number, score, least, greatest)
+        if self.format.columns:
+            self.format.check_increment(score - number, number)
+        elif (number > 0 and score > greatest) or (number < 0 and score < least):
+            refuse_range("add", number, score, self.settings)
 
 
 class Sum(ScoringRule):
     """What was added to a member in all regions."""
 
     name = "sum"
-    options = frozenset({"grow_only", "results", "key_retention"})
+    options = frozenset({"grow_only", "results", "key_retention", "decimals", "columns", "best_of"})
     kinds = COUNTER_KINDS | {Kind.COMPENSATION}
     plain_total = True
     kept = KeptSum
@@ -89,14 +98,14 @@ class Sum(ScoringRule):
         cells, totals, groups = reads.cells, reads.totals, reads.groups
         seen: set[str] = set()  # members with an entry of now: all of those need the same
         for entry in entries:
-            if entry.at is None and entry.key is None and (entry.add is None or entry.add >= 0):
+            takes_away = type(entry.add) is not int or entry.add < 0  # others are not parsed yet
+            if entry.at is None and entry.key is None and not takes_away:
                 if entry.member in seen:
                     continue
                 seen.add(entry.member)
             member = entry.member.encode(errors="replace")
             at_ms = load_time_ms(entry, writer.now_ms)
             routes = routing.at(at_ms)
-            takes_away = entry.add is not None and entry.add < 0
             for route in routes.open:
                 space = route.space
                 totals.add((space, member))
@@ -115,7 +124,23 @@ class Sum(ScoringRule):
 
     def count(self, counting: Counting) -> None:
         """Add up a group of entries."""
-        SumCounting(self, counting).run()
+        (ColumnCounting if self.format.columns else SumCounting)(self, counting).run()
+
+    def parts(self, rows: Iterable[Row]) -> list[Part]:
+        """With columns, one net amount per incarnation: an entry's columns differ in sign."""
+        parts = super().parts(rows)
+        if not self.format.columns:
+            return parts
+        net: dict[int | None, Part] = {}
+        others = []
+        for part in parts:
+            if part.kind not in ("added", "taken away"):
+                others.append(part)
+                continue
+            known = net.get(part.inc, part._replace(amount=0))
+            amount = (known.amount or 0) + (part.amount or 0)
+            net[part.inc] = Part("added", part.inc, amount, max(known.at_ms or 0, part.at_ms or 0))
+        return [*net.values(), *others]
 
     def part(self, row: Row) -> Sequence[Part]:
         """What one incarnation added or took away, or what was taken out of it."""
@@ -206,12 +231,13 @@ class SumCounting:
         """Count all entries."""
         counting, effect = self._counting, self._effect
         scores, now_ms = effect.scores, counting.writer.now_ms
-        current = counting.routing.at(now_ms)
+        current, formatted = counting.routing.at(now_ms), not self._rule.format.plain
         for place, entry in enumerate(counting.group.entries):
             try:
                 amount = entry.add
                 if (
                     type(amount) is not int
+                    or formatted
                     or not -SCORE_MAX <= amount <= SCORE_MAX
                     or entry.score is not None
                     or entry.data is not None
@@ -262,7 +288,7 @@ class SumCounting:
             raise Malformed(f"a board with rule {rule!r} requires 'add'", field="score")
         if entry.data is not None:
             raise Malformed(f"a board with rule {rule!r} does not store data", field="data")
-        return added(entry, rule)
+        return added(entry, rule, self._settings.entry_format)
 
     def _add(
         self,
@@ -288,7 +314,7 @@ class SumCounting:
             if amount < 0:
                 self._check_down(count, -amount)
             elif amount and count.score + amount > self._greatest:
-                refuse_range("add", amount, count.score + amount, self._least, self._greatest)
+                refuse_range("add", amount, count.score + amount, self._settings)
             elif count.up is not None and count.up[0] + amount > COUNTER_SLOT_MAX:
                 self._slot_is_full()
         scores, recorded = {}, effects is not None
@@ -309,10 +335,10 @@ class SumCounting:
 
     def _check_down(self, count: _Counter, amount: int) -> None:
         if self._settings.grow_only:
-            _only_grows(-amount, self._board.name)
+            _only_grows(self._rule.format.show(-amount), self._board.name)
         # Concurrent regions may have carried the total out of the range: back is allowed.
         if count.score - amount < self._least:
-            refuse_range("add", -amount, count.score - amount, self._least, self._greatest)
+            refuse_range("add", -amount, count.score - amount, self._settings)
         if count.down is None:
             count.down = count.stored_down = self._cells.value((*count.owner, self._down))
         if count.down is not None and count.down[0] + amount > COUNTER_SLOT_MAX:
@@ -335,9 +361,11 @@ class SumCounting:
         return count
 
     def _slot_is_full(self) -> NoReturn:
+        entry_format = self._settings.entry_format
+        limit = "its counter" if entry_format.columns else entry_format.show(self.slot_max)
         raise OutOfRange(
             "out_of_range",
-            f"the total added to the member through this agent would exceed {self.slot_max}",
+            f"the total added to the member through this agent would exceed {limit}",
             field="add",
         )
 
@@ -467,14 +495,31 @@ class SumCounting:
         return scores
 
 
-def _only_grows(amount: int, board: str) -> NoReturn:
+class ColumnCounting(SumCounting):
+    """Counts entries on a board with columns, each of which has its own range."""
+
+    def _add(
+        self,
+        name: str,
+        amount: int,
+        at_ms: int,
+        routes: tuple[Route, ...],
+        effects: list[Effect] | None = None,
+    ) -> dict[str, int]:
+        for route in routes:
+            total = self._counter(route.space, self._member(name)).score
+            self._rule.format.check_increment(total, amount)
+        return super()._add(name, amount, at_ms, routes, effects)
+
+
+def _only_grows(amount: Score, board: str) -> NoReturn:
     raise OutOfRange(
         "grow_only", f"{amount} is negative, but board {board!r} only grows", field="add"
     )
 
 
-def added(entry: Entry, rule: str) -> int:
-    """The `add` of an entry.
+def added(entry: Entry, rule: str, entry_format: ScoreFormat | None = None) -> int:
+    """The `add` of an entry as a stored amount. Rules that only count integers pass no format.
 
     Raises:
         Malformed: it has none.
@@ -482,4 +527,8 @@ def added(entry: Entry, rule: str) -> int:
     """
     if entry.add is None:
         raise Malformed(f"missing; a board with rule {rule!r} requires it", field="add")
-    return integer(entry.add, "add")
+    if entry_format is not None:
+        return entry_format.parse(entry.add, "add", increment=True)
+    if isinstance(entry.add, dict):
+        raise Malformed(f"a board with rule {rule!r} requires a number", field="add")
+    return integer(entry.add, "add", "multiply all amounts by a constant, such as 100")

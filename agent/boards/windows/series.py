@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import date
-from typing import ClassVar, Literal, NamedTuple
+from typing import ClassVar, Literal, NamedTuple, get_args
 
 from agent.boards.windows.zones import DAY_MS, HOUR_MS, Zone, offset_text, zone_of
+from agent.entry import rfc3339
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
 
 # The window `all` spans 2000-01-01 to 2063-01-01, so that history can be imported: with the
@@ -26,7 +27,9 @@ NEVER_MS = 2**63
 """When a window closes that never does."""
 
 
-CalendarKind = Literal["hour", "day", "week", "month"]
+Weekday = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
+WEEKDAYS: tuple[Weekday, ...] = get_args(Weekday)
+CalendarKind = Literal["hour", "day", "week", "month", "year"]
 # No clock has gone back by more than three hours since 1995. A longer window of older times (47
 # hours on Kwajalein in 1969) only has its last times of a tie clamped (score_encoding.py).
 SPAN_MS: dict[CalendarKind, int] = {
@@ -34,6 +37,7 @@ SPAN_MS: dict[CalendarKind, int] = {
     "day": DAY_MS + 3 * HOUR_MS,
     "week": 7 * DAY_MS + 3 * HOUR_MS,
     "month": 31 * DAY_MS + 3 * HOUR_MS,
+    "year": 366 * DAY_MS + 3 * HOUR_MS,
 }
 RECORD_BUCKET_MS = 15 * 60_000  # the width of a bucket of records
 _UNIX_DAY = date(1970, 1, 1).toordinal()
@@ -59,7 +63,8 @@ class Series:
     grace_ms: a window is closed once `end_ms + grace_ms` is over.
     keep_ms: it stays that long after it closed; None where it is not this that ends it.
     span_ms: no window is longer (of times since 1995).
-    shape_parts: what the numbers in a window depend on: zone, and bounds of a season.
+    shape_parts: what the numbers in a window depend on: ("", start_ms, end_ms) for a season, and
+        (zone, first weekday with Monday as 0, reset hour) for a calendar.
     certify: whether it gets a certified final.
     endless: whether its only window never closes: it takes entries of all times.
 
@@ -79,6 +84,10 @@ class Series:
     def closes_ms(self, window: Window) -> int:
         """When a window takes no more entries."""
         return window.end_ms + self.grace_ms
+
+    def fixed_options(self) -> dict[str, object]:
+        """The `shape_parts` as a definition names and spells them."""
+        return {}
 
     def counts_as(self, other: Series) -> bool:
         """Whether the numbers in the windows of both are the same: they share their spaces."""
@@ -159,6 +168,10 @@ class Season(Series):
 
     __slots__ = ()
 
+    def fixed_options(self) -> dict[str, object]:
+        """The season's bounds."""
+        return {"start, end": f"{rfc3339(self._only.start_ms)} to {rfc3339(self._only.end_ms)}"}
+
     @property
     def _only(self) -> Window:
         _, start_ms, end_ms = self.shape_parts
@@ -199,12 +212,28 @@ class RecordBuckets(Series):
 
 
 class Calendar(Series):
-    """Hours, days, ISO weeks or months of a zone.
+    """Hours, days, weeks, months or years of a zone.
+
+    A window is named after the local date on which it starts. Only weeks that start on Monday have
+    ISO week numbers; the ID of any other week is its first day.
 
     A local time is in ms since 1970-01-01 local.
     """
 
     __slots__ = ()
+
+    def fixed_options(self) -> dict[str, object]:
+        """The options that place the boundaries."""
+        zone, weekday, hour = self.shape_parts
+        return {"zone": zone, "week_start": WEEKDAYS[weekday], "reset_hour": hour}
+
+    @property
+    def _first_weekday(self) -> int:
+        return self.shape_parts[1]
+
+    @property
+    def _reset_ms(self) -> int:
+        return self.shape_parts[2] * HOUR_MS
 
     @property
     def _zone(self) -> Zone:
@@ -212,11 +241,14 @@ class Calendar(Series):
 
     def _find(self, ms: int) -> Window | None:
         zone = self._zone
-        local_ms = zone.latest_local_ms(ms)
+        local_ms = zone.latest_local_ms(ms) - self._reset_ms
         if local_ms < TIME_MS_MIN:
             return None  # still the year 0 there
         begin, end = self._bounds(local_ms)
-        start_ms, end_ms = zone.first_at(begin), zone.first_at(end)
+        if begin < TIME_MS_MIN:
+            return None  # a week that starts in the year 0
+        start_ms = zone.first_at(begin + self._reset_ms)
+        end_ms = zone.first_at(end + self._reset_ms)
         id = self._id(begin)  # noqa: A001
         if self.name == "hour":
             for change in zone.changes(start_ms, end_ms - 1):
@@ -235,8 +267,11 @@ class Calendar(Series):
         if self.name == "day":
             return day * DAY_MS, (day + 1) * DAY_MS
         if self.name == "week":
-            monday = day - (day + _UNIX_DAY - 1) % 7
-            return monday * DAY_MS, (monday + 7) * DAY_MS
+            first = day - (day + _UNIX_DAY - 1 - self._first_weekday) % 7
+            return first * DAY_MS, (first + 7) * DAY_MS
+        if self.name == "year":
+            year = _date(day).year
+            return _midnight_ms(date(year, 1, 1)), _midnight_ms(date(year + 1, 1, 1))
         first = day - _date(day).day + 1
         return first * DAY_MS, (first + 32 - _date(first + 31).day) * DAY_MS
 
@@ -244,11 +279,11 @@ class Calendar(Series):
         day = _date(begin // DAY_MS)
         if self.name == "hour":
             return f"hour:{day.isoformat()}T{begin % DAY_MS // HOUR_MS:02d}"
-        if self.name == "week":
+        if self.name == "week" and not self._first_weekday:
             year, week, _ = day.isocalendar()
             return f"week:{year:04d}-W{week:02d}"
-        text = day.isoformat()
-        return f"month:{text[:7]}" if self.name == "month" else f"day:{text}"
+        length = {"year": 4, "month": 7}.get(self.name)
+        return f"{self.name}:{day.isoformat()[:length]}"
 
     def window(self, id: str) -> Window | None:  # noqa: A002
         """The window of an id; None where the zone has no such hour or day."""
@@ -259,7 +294,7 @@ class Calendar(Series):
         if begin is None or not TIME_MS_MIN <= begin < TIME_MS_MAX:
             return None
         # Whatever was made of a text that is no id: the window found there has another one.
-        window = self._find(max(self._zone.first_at(begin), TIME_MS_MIN))
+        window = self._find(max(self._zone.first_at(begin + self._reset_ms), TIME_MS_MIN))
         while window is not None and window.id < id and id.startswith(self._id(begin)):
             window = self.after(window)
         return window if window is not None and window.id == id else None
@@ -269,8 +304,10 @@ class Calendar(Series):
         text = id.removeprefix(f"{self.name}:")
         hours = 0
         try:
-            if self.name == "week":
+            if self.name == "week" and not self._first_weekday:
                 day = date.fromisocalendar(int(text[:4]), int(text[6:8]), 1)
+            elif self.name == "year":
+                day = date(int(text[:4]), 1, 1)
             elif self.name == "month":
                 day = date(int(text[:4]), int(text[5:7]), 1)
             else:
@@ -278,7 +315,11 @@ class Calendar(Series):
                 hours = int(text[11:13]) if self.name == "hour" else 0
         except ValueError:
             return None
-        return (day.toordinal() - _UNIX_DAY) * DAY_MS + hours * HOUR_MS
+        return _midnight_ms(day) + hours * HOUR_MS
+
+
+def _midnight_ms(day: date) -> int:
+    return (day.toordinal() - _UNIX_DAY) * DAY_MS
 
 
 def _date(day: int) -> date:

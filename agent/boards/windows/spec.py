@@ -13,9 +13,17 @@ from typing import Annotated
 
 import msgspec
 
-from agent.boards.windows.series import ENDLESS, SPAN_MS, Calendar, Season, Series
+from agent.boards.windows.series import (
+    ENDLESS,
+    SPAN_MS,
+    WEEKDAYS,
+    Calendar,
+    Season,
+    Series,
+    Weekday,
+)
 from agent.boards.windows.zones import DAY_MS, HOUR_MS, is_zone
-from agent.entry import rfc3339, time_ms
+from agent.entry import Whole, rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange
 from agent.limits import TIME_MS_MAX
 
@@ -28,7 +36,7 @@ _WHOLE_MS = re.compile(r"[^.]*(\.[0-9]{1,3}0*)?[^.0-9][^.]*")
 # Frozen, as are those of `keep`: definitions are stored without what equals a default.
 _GRACE_MS, _GRACE_MS_MAX = 600_000, 7 * DAY_MS
 _KEEP_MS_MIN, _KEEP_MS_MAX = 1_000, 3_660 * DAY_MS
-_KEEP_MS = {"hour": 2, "day": 8, "week": 35, "month": 400, "season": 400}
+_KEEP_MS = {"hour": 2, "day": 8, "week": 35, "month": 400, "year": 400, "season": 400}
 _KEEP_MS = {kind: days * DAY_MS for kind, days in _KEEP_MS.items()}
 
 
@@ -40,12 +48,15 @@ Moment = Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A time window in a board definition.
 
-    name: `all`, `hour`, `day`, `week`, `month`, `season:NAME`, or sliding: `last:7d`, `last:24h`.
-    zone: the IANA time zone for the boundaries of hours, days, weeks and months.
+    name: `all`, `hour`, `day`, `week`, `month`, `year`, `season:NAME`, or sliding: `last:7d`,
+        `last:24h`.
+    zone: the IANA time zone for the boundaries of hours, days, weeks, months and years.
     grace: how long after its end a window accepts late entries; 10 minutes by default.
     keep: how long it is retained after that; the default depends on the kind of window.
     start, end: the bounds of a season in RFC 3339; the end is exclusive.
     certify: whether it gets certified final standings; not for `all` and sliding windows.
+    week_start: the first day of a `week`; Monday by default.
+    reset_hour: the local hour at which a day, week, month or year starts; midnight by default.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -55,6 +66,8 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     start: Moment | None = None
     end: Moment | None = None
     certify: bool = True
+    week_start: Weekday | None = None
+    reset_hour: Annotated[Whole, msgspec.Meta(ge=0, le=23)] | None = None
 
     @property
     def slides(self) -> bool:
@@ -118,7 +131,7 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     elif spec.zone != "UTC":
         raise Malformed(
             f"{field}.zone: not allowed for {spec.name!r}",
-            hint="hours, days, weeks, months and sliding windows have a zone",
+            hint="hours, days, weeks, months, years and sliding windows have a zone",
         )
     for name, value in (("grace", spec.grace), ("keep", spec.keep)):
         if value is not None and kind in ("all", "last"):
@@ -129,7 +142,30 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     grace = _duration(spec.grace, _GRACE_MS, 0, _GRACE_MS_MAX, f"{field}.grace")
     keep = _duration(spec.keep, _KEEP_MS.get(kind, 0), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
     start, end = _bounds(spec, field, kind == "season")
-    return WindowSpec(spec.name, spec.zone, grace, keep, start, end, spec.certify)
+    return WindowSpec(
+        spec.name,
+        spec.zone,
+        grace,
+        keep,
+        start,
+        end,
+        spec.certify,
+        *_calendar_options(spec, kind, field),
+    )
+
+
+def _calendar_options(spec: WindowSpec, kind: str, field: str) -> tuple[Weekday | None, int | None]:
+    """The normal form of `week_start` and `reset_hour`."""
+    if spec.week_start is not None and kind != "week":
+        raise Malformed(f"{field}.week_start: only allowed for 'week', not {spec.name!r}")
+    unit = buckets_of(spec)[0].name if spec.slides else kind
+    if spec.reset_hour and unit in ("all", "hour", "season"):
+        raise Malformed(
+            f"{field}.reset_hour: not allowed for {spec.name!r}",
+            hint="days, weeks, months, years and sliding windows of days have a reset hour",
+        )
+    week_start = None if spec.week_start == "monday" else spec.week_start
+    return week_start, int(spec.reset_hour or 0) or None
 
 
 def _kind_of(name: str, field: str) -> str:
@@ -146,7 +182,7 @@ def _kind_of(name: str, field: str) -> str:
     elif name.startswith("season:"):
         hint = "a season's name has 1 to 32 of a-z, 0-9, '.', '_', '-'"
     else:
-        hint = "all, hour, day, week, month, season:NAME, last:7d or last:24h"
+        hint = "all, hour, day, week, month, year, season:NAME, last:7d or last:24h"
     raise Malformed(f"{field}.name: {name[:80]!r} is not a window", hint=hint)
 
 
@@ -204,8 +240,8 @@ def series_of(spec: WindowSpec) -> Series:
     grace_ms = parse_duration(spec.grace, "grace") if spec.grace else _GRACE_MS
     keep_ms = _keep_ms(spec)
     if spec.name in SPAN_MS:
-        span_ms, zone = SPAN_MS[spec.name], (spec.zone, 0, 0)
-        return Calendar(spec.name, grace_ms, keep_ms, span_ms, zone, spec.certify)
+        parts = (spec.zone, WEEKDAYS.index(spec.week_start or "monday"), int(spec.reset_hour or 0))
+        return Calendar(spec.name, grace_ms, keep_ms, SPAN_MS[spec.name], parts, spec.certify)
     start_ms, end_ms = _time(spec.start, "start"), _time(spec.end, "end")
     bounds = ("", start_ms, end_ms)
     return Season(spec.name, grace_ms, keep_ms, end_ms - start_ms, bounds, spec.certify)
@@ -224,7 +260,7 @@ def buckets_of(spec: WindowSpec) -> tuple[WindowSpec, int]:
     assert match is not None, spec.name
     count, name = int(match[1]), "day" if match[2] == "d" else "hour"
     keep_ms = max(_KEEP_MS[name], count * _UNIT_MS[match[2]] + DAY_MS)
-    return _kept(WindowSpec(name, spec.zone), keep_ms), count
+    return _kept(WindowSpec(name, spec.zone, reset_hour=spec.reset_hour), keep_ms), count
 
 
 def _kept(spec: WindowSpec, keep_ms: int) -> WindowSpec:

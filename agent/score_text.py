@@ -1,0 +1,46 @@
+"""Scores as text, for query strings and the command line: `71.5` or `points=3,goals=2`."""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from typing import TYPE_CHECKING
+
+from agent.errors import Malformed
+
+if TYPE_CHECKING:
+    from agent.entry import Score
+
+_FRACTION = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,2})?")
+_HINT = "for example 72, 71.5, or points=3,goals=2 on a board with columns"
+
+
+def from_text(text: str, field: str) -> Score:
+    """Parse a score into its API form, or raise Malformed."""
+    if "=" not in text:
+        return _number(text, field)
+    columns: dict[str, int | float] = {}
+    for part in text.split(","):
+        name, equals, number = map(str.strip, part.partition("="))
+        if not equals:
+            raise Malformed(f"{part[:40]!r} is not COLUMN=NUMBER", field=field, hint=_HINT)
+        if name in columns:
+            raise Malformed(f"column {name[:40]!r} is listed twice", field=field)
+        columns[name] = _number(number, field)
+    return columns
+
+
+def to_text(score: Score) -> str:
+    """Format a score so that `from_text` reads it."""
+    if isinstance(score, dict):
+        return ",".join(f"{name}={to_text(number)}" for name, number in score.items())
+    return f"{Decimal(repr(score)):f}"
+
+
+def _number(text: str, field: str) -> int | float:
+    try:
+        return int(text)
+    except ValueError:
+        if _FRACTION.fullmatch(text.strip()):
+            return float(text)
+    raise Malformed(f"{text[:40]!r} is not a number", field=field, hint=_HINT)
