@@ -1,0 +1,47 @@
+// Made by `make typescript` from c2801bd7c74ca1c3
+/** One HTTP exchange, with an agent or with a proxy in front of it. */
+import { Refused, Unreachable } from "./errors.js";
+const REDIRECTS_MAX = 20;
+/**
+ * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
+ * turn a write into a read that succeeds.
+ */
+export async function send(url, request) {
+    const method = request.method?.toUpperCase();
+    if (method === "GET")
+        return fetch(url, request);
+    const keepsMethod = method === "POST" ? [307, 308] : [301, 302, 307, 308];
+    const headers = new Headers(request.headers);
+    for (let redirects = 0;; redirects++) {
+        const response = await fetch(url, { ...request, headers, redirect: "manual" });
+        const location = response.headers.get("Location");
+        if (!location || !keepsMethod.includes(response.status) || redirects === REDIRECTS_MAX)
+            return response;
+        await response.body?.cancel();
+        const target = new URL(location, url);
+        if (target.origin !== new URL(url).origin)
+            headers.delete("Authorization");
+        url = target.href;
+    }
+}
+/** Convert an unsuccessful response to an error. A proxy's error has no `code`, except 413. */
+export async function errorOf(response) {
+    const text = await response.text();
+    const { status, headers } = response;
+    const retryAfterMs = 1_000 * (Number(headers.get("Retry-After")) || 1); // it may be a date
+    try {
+        const problem = JSON.parse(text);
+        // API gateways also return JSON with a `code`; only an agent adds `definite`.
+        if (problem.code && "definite" in problem)
+            return new Refused(problem, status, retryAfterMs);
+    }
+    catch { } // not JSON
+    // Browsers hide a redirect's location and report status 0.
+    const cause = status < 400 ? `redirect to ${headers.get("Location") ?? "another URL"}` : text.slice(0, 200);
+    const detail = `HTTP ${status} from a server that is not an agent: ${cause}`;
+    if (status >= 500)
+        return new Unreachable(detail);
+    // The proxy's size limit is lower than the agent's, so smaller batches may pass.
+    const code = status === 413 && { code: "too_large" };
+    return new Refused({ detail, definite: true, ...code }, status, retryAfterMs);
+}
