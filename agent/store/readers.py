@@ -7,7 +7,6 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
@@ -109,16 +108,19 @@ class Readers:
             raise StoreError(f"{self.store.path}: {error}") from error
 
     async def flush_when_quiet(self, every_s: float = FLUSH_QUIET_S) -> None:
-        """Flush when nothing was committed since the last look, and at every sixtieth.
+        """Flush when nothing was committed since the last look, or after sixty looks without one.
 
         So the tables are new for an operator who reads the file, and the next start is short.
         """
-        looks, number = count(), -1
+        looks, number = LOOKS_MAX, -1
 
         async def look() -> float:
-            nonlocal number
-            before, number = number, self.store.view.number
-            if number == before or next(looks) % LOOKS_MAX == 0:
+            nonlocal looks, number
+            looks, before, number = looks + 1, number, self.store.view.number
+            if await self._on_tables(self.store.flush_sealed):
+                looks, number = 0, -1  # a writer that waited for that flush is not idle
+            elif (number == before or looks >= LOOKS_MAX) and not self.store.tables_are_reserved:
+                looks = 0
                 await self.flush()
                 await self._on_tables(self.store.sweep)
             return every_s

@@ -216,7 +216,7 @@ class SqliteSnapshot(Tables):
         return sorted(stored - unsure | {space for space in unsure if self._has_cells(space)})
 
     def _has_cells(self, space: bytes) -> bool:
-        return self._view.has_cell(space) or bool(self.keys_in(space, 1))
+        return self._view.has_cell(space) or any(self._cells(space, (b"", b"")))
 
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
         """The spaces with a prefix and marks of some kinds, in order of bytes."""
@@ -269,18 +269,6 @@ class SqliteSnapshot(Tables):
                 if version is not None:
                     row = version.row(space)
                     yield place, None if row is None else (*row[1:], 0, version.lsn)
-
-    def keys_in(self, space: bytes, limit: int) -> list[Key]:
-        """The first cells of a space, at most `limit` of whole members.
-
-        Of a member that has `limit` cells or more, the first ones. Empty only where the space is.
-        """
-        cells = islice(self._cells(space, (b"", b"")), limit)
-        keys: list[Key] = [(space, cell[0], cell[1]) for cell in cells]
-        if len(keys) < limit:
-            return keys
-        last = keys[-1][1]
-        return [key for key in keys if key[1] != last] or keys
 
     def members_after(
         self, space: bytes, member: bytes, cells_max: int

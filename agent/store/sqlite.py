@@ -61,14 +61,18 @@ log = structlog.get_logger("tallyring.store")
 Known = TypeVar("Known")
 Done = TypeVar("Done")
 
-# A memtable of this size is flushed. While that lasts the next one fills; commits wait beyond
-# twice this.
-MEMTABLE_BYTES_MAX = 112 * 2**20
+# A memtable of this size is flushed. A flush rewrites most pages of a large board, so disk writes
+# per result fall as this grows.
+MEMTABLE_BYTES_MAX = 144 * 2**20
+# The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
+MEMTABLES_MAX = 1.65
+LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of `cells`
 # Up to this size the thread flushes by itself; a larger one would hold up the event loop, with
 # which it shares the interpreter lock.
 SMALL_BYTES_MAX = 2**20
 # A flush beside this process that takes longer is given up: a full memtable takes some seconds.
 FLUSH_S = 300.0
+RESERVED_S = 1.0  # at most, for an operation to get from `tables_written` to the writer thread
 # After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
 # as long.
 VACUUM_TIME_GROWTH = 4
@@ -100,7 +104,7 @@ class SqliteStore:
         self._memtable = Memtable()
         self._sealed: list[_Sealed] = []
         self._index = KeyIndex()
-        self._vacuum_began = self._vacuum_needs_s = 0.0
+        self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
         self._deleted_lsn = -1  # of the newest commit that has deleted cells
         self._journal: Journal | None = None
         # One commits or seals at a time; and for a moment one changes or takes the view.
@@ -122,6 +126,7 @@ class SqliteStore:
                     self._db.execute("UPDATE state SET burnt = ?, complete = 0", (retired,))
                 self.view = view_of(self._db)
                 self._reader = open_reader(path)
+                self._reader.execute(f"PRAGMA cache_size = -{LOAD_CACHE_KIB}")
                 self._reader.execute("SELECT 1 FROM state").fetchone()
                 self._index.refresh(self._db)
                 self._runs = Runs(self._reader)
@@ -215,9 +220,7 @@ class SqliteStore:
                 recent = self.view.recent.after(before, outcome)
                 self.view = View(state, changes.number, cells, self._memtables(), recent)
         if self._is_vacuuming:
-            time.sleep(
-                self._vacuum_needs_s * (memtable.size - size) / (2 * MEMTABLE_BYTES_MAX or 1)
-            )
+            time.sleep(self._vacuum_needs_s * (memtable.size - size) / (MEMTABLE_BYTES_MAX or 1))
 
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces in one commit, whatever their size; returns how many cells they had.
@@ -264,23 +267,36 @@ class SqliteStore:
         return self._journal
 
     def _make_room(self) -> None:
-        """Have a full memtable flushed; wait where as much again is in memory.
+        """Have a full memtable flushed; wait while too much is in memory.
 
         Raises:
             OSError, StoreError, sqlite3.Error: it can't be flushed, and no more is taken.
         """
-        if sum([memtable.size for memtable in self.view.memtables]) > 2 * MEMTABLE_BYTES_MAX:
+        size = sum([memtable.size for memtable in self.view.memtables])
+        if size > MEMTABLES_MAX * MEMTABLE_BYTES_MAX:
+            self._reserved_until = 0.0
             if self._is_vacuuming:
                 spent_s = time.monotonic() - self._vacuum_began
                 self._vacuum_needs_s = VACUUM_TIME_GROWTH * max(spent_s, self._vacuum_needs_s)
                 self._db.interrupt()  # it takes minutes, and is tried again
             self._tables.submit(self._flush).result()
-        if self._memtable.size > MEMTABLE_BYTES_MAX:
+        if self._memtable.size > MEMTABLE_BYTES_MAX and not self.tables_are_reserved:
             with self._committing:
                 self._seal()
             self._tables.submit(self._flush)
 
     # --- writing the tables ---------------------------------------------------------------------
+
+    def flush_sealed(self) -> bool:
+        """Wait for a running flush, or repeat a failed one; returns whether there was one.
+
+        Raises:
+            OSError, StoreError, sqlite3.Error: as `flush`.
+        """
+        if not self._sealed:
+            return False
+        self._tables.submit(self._flush).result()
+        return True
 
     def flush(self) -> None:
         """Bring everything that was committed so far into the tables. From any thread.
@@ -288,8 +304,7 @@ class SqliteStore:
         Raises:
             OSError, StoreError, sqlite3.Error: it is in the journal, and will be flushed later.
         """
-        if self._sealed:  # after a failure: one more memtable would not help
-            self._tables.submit(self._flush).result()
+        self.flush_sealed()  # after a failure, one more memtable would not help
         with self._committing:
             self._seal()
         self._tables.submit(self._flush).result()
@@ -483,8 +498,21 @@ class SqliteStore:
         return changed
 
     def tables_written(self) -> Future[None]:
-        """Is done when whatever writes the tables now has ended."""
-        return self._tables.submit(lambda: None)
+        """Is done when whatever writes the tables now has ended.
+
+        Routine flushes are then deferred briefly, so that the caller's operation does not block the
+        writer thread behind the next one.
+        """
+
+        def reserve() -> None:
+            self._reserved_until = time.monotonic() + RESERVED_S
+
+        return self._tables.submit(reserve)
+
+    @property
+    def tables_are_reserved(self) -> bool:
+        """Whether routine flushes should wait: see `tables_written`."""
+        return time.monotonic() < self._reserved_until
 
     def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
         """Keep rows of a final, or remove them, as one transaction; whether that changed any.
@@ -494,6 +522,7 @@ class SqliteStore:
         Raises:
             sqlite3.Error: nothing was changed.
         """
+        self._reserved_until = 0.0
         return self._on_tables(lambda db: keep_or_discard(db, operation))
 
     # --- when a process begins and ends ---------------------------------------------------------

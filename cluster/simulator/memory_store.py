@@ -433,13 +433,6 @@ class MemorySnapshot:
         slots = self.slots_of(space, member)
         return [cell for cell in slots if cell[0].startswith(prefix) and cell[0] > after][:limit]
 
-    def keys_in(self, space: bytes, limit: int) -> list[Key]:
-        """The first cells of a space, of whole members where possible: see SqliteSnapshot."""
-        keys = sorted(key for key in self._rows if key[0] == space)[:limit]
-        if len(keys) < limit:
-            return keys
-        return [key for key in keys if key[1] != keys[-1][1]] or keys
-
     def totals_of(self, members: Iterable[MemberKey]) -> dict[MemberKey, Total]:
         """The totals of these members, added up from their cells."""
         totals = {}

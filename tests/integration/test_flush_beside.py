@@ -136,11 +136,23 @@ def test_writes_are_slowed_down_for_the_retry_of_an_interrupted_vacuum(
     on_disk.put(*(cell(f"m{number}", 1) for number in range(100)))
     assert not any(pauses)
     on_disk.put(cell("interrupts", 1))
-    assert pauses[-1] == pytest.approx(40 * beside._memtable.size / 10_000)
+    assert pauses[-1] == pytest.approx(40 * beside._memtable.size / 5_000)
     assert beside.vacuum()
     pauses.clear()
     on_disk.put(cell("afterwards", 1))
     assert not pauses
+
+
+def test_no_flush_starts_ahead_of_a_final_that_waited_for_the_tables(beside, on_disk, monkeypatch):
+    monkeypatch.setattr(sqlite_module, "MEMTABLE_BYTES_MAX", beside._memtable.size - 1)
+    monkeypatch.setattr(sqlite_module, "RESERVED_S", 600)
+    beside.tables_written().result()
+    on_disk.put(cell("b", 1))
+    beside.change_final(DeleteFinalChunks(b"s", ()))
+    assert in_tables(beside.path) == []
+    on_disk.put(cell("c", 1))
+    beside.flush_sealed()
+    assert in_tables(beside.path) == [b"a", b"b"]
 
 
 def test_a_killed_one_is_replaced_and_nothing_is_missing(

@@ -229,18 +229,6 @@ def test_spaces_are_found_by_what_they_begin_with(bench: Bench) -> None:
     assert after == [*spaces, None]
 
 
-def test_some_keys_of_a_space_end_with_a_whole_member_where_they_can(bench: Bench) -> None:
-    rows = [cell("a", 1, bytes([slot])) for slot in range(65, 70)]
-    rows += [cell("b", 1, b"M"), cell("b", 1, b"N"), cell("c", 1, b"M")]
-    bench.put(*rows)
-    snapshot = bench.snapshot()
-    keys = [row.key for row in rows]
-    cut = {limit: len(snapshot.keys_in(SPACE, limit)) for limit in range(1, 10)}
-    assert cut == {1: 1, 2: 2, 3: 3, 4: 4, 5: 5, 6: 5, 7: 5, 8: 7, 9: 8}
-    assert all(snapshot.keys_in(SPACE, limit) == keys[:n] for limit, n in cut.items())
-    assert snapshot.keys_in(b"\xffno space", 9) == []
-
-
 def test_what_is_dropped_is_gone_with_its_totals(bench: Bench) -> None:
     """Random writes and drops, of single cells, members and spaces, against plain dicts."""
     chance = Random(7)
