@@ -30,11 +30,11 @@ def from_text(text: str, field: str) -> Score:
     return columns
 
 
-def to_text(score: Score) -> str:
-    """Format a score so that `from_text` reads it."""
+def to_text(score: Score, grouping: str = "") -> str:
+    """Format a score so that `from_text` reads it, unless `grouping` separates thousands."""
     if isinstance(score, dict):
         return ",".join(f"{name}={to_text(number)}" for name, number in score.items())
-    return f"{Decimal(repr(score)):f}"
+    return f"{Decimal(repr(score)):{grouping}f}"
 
 
 def _number(text: str, field: str) -> int | float:

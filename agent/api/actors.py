@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import re
+from typing import cast
 
 import msgspec
 from msgspec import UNSET
@@ -115,7 +116,7 @@ async def _write(call: Call, *, present: bool) -> ActorChange:
         member=entry.member,
         actor=call.path("actor"),
         present=present,
-        score=answer.score,
+        score=cast("dict[str, int]", answer.score),
         rounded={} if answer.rounded is UNSET else answer.rounded,
         late=[] if answer.late is UNSET else answer.late,
         position=submitted.position,

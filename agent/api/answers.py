@@ -9,7 +9,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
 from agent.crdt.total import NEVER_MS
-from agent.entry import rfc3339
+from agent.entry import Score, rfc3339
 from agent.region.consistency import AsOf, Freshness
 
 Answer = TypeVar("Answer", bound=msgspec.Struct)
@@ -41,7 +41,7 @@ class RankedEntry(msgspec.Struct):
 
     rank: int
     member: str
-    score: int
+    score: Score
     reached_at: str | None
     data: Any = None
     rounded: str | UnsetType = UNSET

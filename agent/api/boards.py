@@ -35,12 +35,13 @@ from agent.boards.definition import Definition, Order, Rate, Results, Rule, Scor
 from agent.boards.definition_changes import check_expected, tag_of
 from agent.boards.rules.base import ScoringRule
 from agent.boards.score_encoding import check_budget
-from agent.boards.windows.series import Series, Window
+from agent.boards.score_format import Column
+from agent.boards.windows.series import Series, Weekday, Window
 from agent.boards.windows.spec import WindowSpec, duration_text, series_of
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARD_NAME
-from agent.entry import name_bytes, rfc3339
+from agent.entry import Score, name_bytes, rfc3339
 from agent.errors import Conflict, Malformed, NotFound
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
@@ -62,7 +63,8 @@ PREVIEW = Query("preview", "boolean", "Validate and show the change without appl
 class FullWindow(msgspec.Struct):
     """A window definition with defaults applied. Fields that do not apply are null.
 
-    `certify` is present for windows that end, and enables certified final standings.
+    `certify` is present for windows that end, and enables certified final standings. `week_start`
+    and `reset_hour` are present unless they are Monday and midnight.
     """
 
     name: str
@@ -72,6 +74,8 @@ class FullWindow(msgspec.Struct):
     start: str | None
     end: str | None
     certify: bool | UnsetType = UNSET
+    week_start: Weekday | UnsetType = UNSET
+    reset_hour: int | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -88,6 +92,16 @@ class FullDefinition(msgspec.Struct):
     key_retention: str | None
     half_life: str | None
     min_entries: int | UnsetType = UNSET
+    decimals: int | UnsetType = UNSET
+    columns: list[Column] | UnsetType = UNSET
+    best_of: int | UnsetType = UNSET
+
+
+class EffectiveRange(msgspec.Struct):
+    """The allowed scores, declared or by default; per column on a board with columns."""
+
+    min: Score
+    max: Score
 
 
 class WindowOfBoard(msgspec.Struct):
@@ -137,7 +151,7 @@ class OverruledEntry(msgspec.Struct):
     """A member's score under an overruled definition."""
 
     member: str
-    score: int
+    score: Score
     reached_at: str | None
 
 
@@ -173,7 +187,7 @@ class BoardAnswer(msgspec.Struct):
     generation: int
     version: int
     written_by: str | None
-    score: ScoreRange
+    score: EffectiveRange
     windows: list[WindowOfBoard]
     overruled: list[OverruledDefinition] | UnsetType = UNSET
     changed: bool | UnsetType = UNSET
@@ -311,7 +325,7 @@ async def _change(call: Call, change: Define | Reset) -> BoardAnswer:
         was, now = msgspec.to_builtins(before), msgspec.to_builtins(answer.definition)
         answer.changes = [
             FieldChange(field, was.get(field), value)
-            for field, value in now.items()
+            for field, value in (dict.fromkeys(was) | now).items()
             if was.get(field) != value
         ]
     answer.preview = call.query["preview"]
@@ -431,8 +445,8 @@ def _entries(
             standing = rule.standing_of(slots)
             last = name
             if standing is not None:
-                at = time_text(standing.reached_ms)
-                entries.append(OverruledEntry(name.decode(errors="replace"), standing.score, at))
+                score, at = rule.format.show(standing.score), time_text(standing.reached_ms)
+                entries.append(OverruledEntry(name.decode(errors="replace"), score, at))
             if len(entries) == limit:
                 return entries, last.decode(errors="replace")
     return entries, last.decode(errors="replace")
@@ -508,10 +522,19 @@ def _shown(call: Call, board: Board) -> BoardAnswer:
         board=board.name,
         definition=full(board.definition),
         written_by=board.agent or None,
-        score=ScoreRange(*board.definition.score_range()),
+        score=_effective_range(board.definition),
         windows=windows_of(board, call.services.board_now_ms()),
         overruled=UNSET,
     )
+
+
+def _effective_range(definition: Definition) -> EffectiveRange:
+    if columns := definition.columns:
+        return EffectiveRange(
+            {column.name: column.min for column in columns},
+            {column.name: column.max for column in columns},
+        )
+    return EffectiveRange(*map(definition.score_format.show, definition.score_range()))
 
 
 def full(definition: Definition) -> FullDefinition:
@@ -526,6 +549,9 @@ def full(definition: Definition) -> FullDefinition:
         min_entries=definition.min_entries or 1
         if "min_entries" in definition.scoring.options
         else UNSET,
+        decimals=definition.decimals or UNSET,
+        columns=definition.columns or UNSET,
+        best_of=definition.best_of or UNSET,
     )
 
 
@@ -537,7 +563,17 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         assert series.keep_ms is not None
         grace, keep = duration_text(series.grace_ms), duration_text(series.keep_ms)
         certify = spec.certify
-    return FullWindow(spec.name, spec.zone, grace, keep, spec.start, spec.end, certify)
+    return FullWindow(
+        spec.name,
+        spec.zone,
+        grace,
+        keep,
+        spec.start,
+        spec.end,
+        certify,
+        spec.week_start or UNSET,
+        spec.reset_hour or UNSET,
+    )
 
 
 def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:

@@ -15,6 +15,7 @@ from msgspec import UNSET, UnsetType
 from agent.api.answers import answer_from, time_text
 from agent.boards.final_rows import hash_of_shards
 from agent.boards.finals import Certificate, Final, Order, Override
+from agent.boards.score_format import ScoreFormat
 from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339
 from agent.finals.steps import waits
@@ -33,6 +34,7 @@ class CertificateAnswer(msgspec.Struct):
     agents: the agents required to agree, or their count if the names are too long to store.
     certified_at: when each agent certified or adopted this version.
     order: the sort parameters for merging shards; present only for a single shard.
+    score_format: the board's decimals or columns, if it had any.
     """
 
     version: int
@@ -46,6 +48,7 @@ class CertificateAnswer(msgspec.Struct):
     began_at: str | None
     certified_at: dict[str, str]
     order: Order | UnsetType = UNSET
+    score_format: ScoreFormat | UnsetType = UNSET
 
 
 class PendingFinal(msgspec.Struct):
@@ -73,6 +76,7 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
         by=override.by,
         began_at=time_text(override.at_ms),
         order=certificate.order or UNSET,
+        score_format=UNSET if certificate.score_format.plain else certificate.score_format,
         certified_at={
             agent: rfc3339(ms)
             for (_, agent), (ms, other) in sorted(final.certificates.items())

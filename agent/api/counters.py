@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, cast
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -162,7 +162,7 @@ def _answers(submitted: Counted) -> list[CounterAnswer | None]:
         if answer is None
         else CounterAnswer(
             answer.member,
-            answer.score["all"],
+            cast("int", answer.score["all"]),
             *submitted.fresh,
             duplicate=answer.duplicate,
             counted_at=answer.counted_at,

@@ -22,12 +22,13 @@ from agent.api.queries import AFTER, CELL_CODES, WINDOW
 from agent.api.services import Services
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import Part, Standing
+from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
 from agent.boards.windows.series import KEYS
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
-from agent.entry import rfc3339
+from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.reads import View
@@ -51,7 +52,7 @@ class WriterPart(msgspec.Struct):
     region: str | None
     agent: str | None
     incarnation: str | None
-    amount: int | None
+    amount: Score | None
     at: str | None
     name: str | None
 
@@ -66,7 +67,7 @@ class KeyPart(msgspec.Struct):
     at: str
     region: str | None
     agent: str | None
-    amount: int
+    amount: Score
     taken_out: bool
 
 
@@ -84,7 +85,7 @@ class WindowPart(msgspec.Struct):
     """The member's score in another window of the board, or null if it has none."""
 
     window: str
-    score: int | None
+    score: Score | None
 
 
 class TiePart(msgspec.Struct):
@@ -134,10 +135,10 @@ class ExplainAnswer(WindowAnswer):
     member: str
     ranked: bool
     why: str | None
-    score: int | None
+    score: Score | None
     reached_at: str | None
     parts: list[WriterPart]
-    sums: dict[str, int]
+    sums: dict[str, Score]
     keys: list[KeyPart]
     more: dict[str, int]
     bans: list[BanPart]
@@ -183,6 +184,7 @@ async def explain(call: Call) -> ExplainAnswer:
     }
     if read.cells >= CELLS_MAX:
         more["cells"] = 1
+    scores, amounts = placed.definition.score_format, placed.definition.entry_format
     return ExplainAnswer(
         **about(placed, cells.fresh),
         generation=board.generation,
@@ -191,14 +193,14 @@ async def explain(call: Call) -> ExplainAnswer:
         member=call.path("member"),
         ranked=entry is not None,
         why=None if entry is not None else _why(state, placed, read, view, hidden=hidden),
-        score=None if counted is None else counted.score,
+        score=None if counted is None else scores.show(counted.score),
         reached_at=None if standing is None else time_text(standing.reached_ms),
-        parts=[_part(state, part) for part in read.parts[:PARTS_MAX]],
-        sums=_sums(read.parts),
-        keys=[_key(state, keyed) for keyed in read.keys[:PARTS_MAX]],
+        parts=[_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
+        sums=_sums(read.parts, amounts),
+        keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
         bans=_bans(state, name, board.name),
-        windows=[WindowPart(*window) for window in read.windows],
+        windows=[WindowPart(id_, scores.show_optional(score)) for id_, score in read.windows],
         open_at=_open_at(state, placed),
         tie=None if standing is None else _tie(placed, standing),
         redis=_redis(placed, read, view, problem, hidden=hidden),
@@ -291,12 +293,16 @@ def _why(
     return None if view is None else "the score has not reached Redis yet"
 
 
-def _sums(parts: Sequence[Part]) -> dict[str, int]:
+def _sums(parts: Sequence[Part], amounts: ScoreFormat) -> dict[str, Score]:
     sums: dict[str, int] = {}
     for part in parts:
         if part.amount is not None:
             sums[part.kind] = sums.get(part.kind, 0) + part.amount
-    return sums
+    return {kind: _amount(kind, total, amounts) for kind, total in sums.items()}
+
+
+def _amount(kind: str, stored: int, amounts: ScoreFormat) -> Score:
+    return stored if kind == "entries" else amounts.show(stored)  # a mean's count is not scaled
 
 
 def _writer(state: State, inc: int | None) -> tuple[str | None, str | None]:
@@ -306,20 +312,24 @@ def _writer(state: State, inc: int | None) -> tuple[str | None, str | None]:
     return None if member is None else member.region, agent
 
 
-def _part(state: State, part: Part) -> WriterPart:
+def _part(state: State, part: Part, amounts: ScoreFormat) -> WriterPart:
     return WriterPart(
         part.kind,
         *_writer(state, part.inc),
         None if part.inc is None else f"{part.inc:x}",
-        part.amount,
+        None if part.amount is None else _amount(part.kind, part.amount, amounts),
         time_text(part.at_ms),
         part.name,
     )
 
 
-def _key(state: State, keyed: Keyed) -> KeyPart:
+def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
     return KeyPart(
-        keyed.key, rfc3339(keyed.at_ms), *_writer(state, keyed.inc), keyed.amount, keyed.voided
+        keyed.key,
+        rfc3339(keyed.at_ms),
+        *_writer(state, keyed.inc),
+        amounts.show(keyed.amount),
+        keyed.voided,
     )
 
 

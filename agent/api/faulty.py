@@ -13,7 +13,7 @@ from agent.boards.possible import Aside
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, key_in, slot_of_key
 from agent.crdt.space import board_prefix, decode_space
-from agent.entry import Name, name_bytes
+from agent.entry import Name, Score, name_bytes
 from agent.errors import Malformed
 from agent.replica.moderation import Discount, Dismiss
 from agent.replica.state import State
@@ -67,7 +67,7 @@ class DiscountRequest(msgspec.Struct, forbid_unknown_fields=True):
 class DiscountAnswer(msgspec.Struct):
     """The amount per window that was subtracted, or would be in a dry run."""
 
-    discounted: dict[str, int]
+    discounted: dict[str, Score]
     dry_run: bool
 
 
@@ -146,8 +146,10 @@ async def discount(call: Call) -> DiscountAnswer:
     cells = tuple(cell for _, cells in by_window.values() for cell in cells)
     if cells and not request.dry_run:
         await services.queue.submit(Discount(cells))
-    amount_of = board.definition.scoring.amount
-    taken = {window: amount_of(amount) for window, (amount, cells) in by_window.items() if cells}
+    amount_of, show = board.definition.scoring.amount, board.definition.entry_format.show
+    taken = {
+        window: show(amount_of(amount)) for window, (amount, cells) in by_window.items() if cells
+    }
     return DiscountAnswer(taken, request.dry_run)
 
 

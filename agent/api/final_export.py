@@ -87,7 +87,7 @@ async def export(
             await send(response, header + b"\n", TAKE_S)
         for number in range(offset // CHUNK_ROWS, -(-certificate.members // CHUNK_ROWS)):
             erased = services.queue.state.erased.closed
-            final = (requested.space, certificate.hash)
+            final = (requested.space, certificate)
             read = partial(_lines, final=final, number=number, offset=offset, erased=erased)
             await send(response, await read_rows(call, requested, certificate, read), TAKE_S)
         await send(response, line_of(signer.end(header, certificate.members)) + b"\n", TAKE_S)
@@ -218,19 +218,20 @@ async def _merged_rows(
 
 def _lines(
     snapshot: SqliteSnapshot,
-    final: tuple[bytes, bytes],
+    final: tuple[bytes, Certificate],
     number: int,
     offset: int,
     erased: Callable[[bytes], bool],
 ) -> bytes:
-    """The lines of one chunk of a copy (its space and hash), those before `offset` left out."""
-    chunk = chunk_of(snapshot, *final, number)
+    """The lines of one chunk of a copy (its space and certificate), from row `offset` on."""
+    space, certificate = final
+    chunk = chunk_of(snapshot, space, certificate.hash, number)
     if chunk is None:
         raise ValueError(f"chunk {number} of the final standings is no longer stored on this agent")
     first = max(offset, number * CHUNK_ROWS)
     rows = unpack_chunk(chunk)[first - number * CHUNK_ROWS :]
     shown = (row.erased() if row.member is not None and erased(row.member) else row for row in rows)
-    return lines_of_rows(shown, first)
+    return lines_of_rows(shown, first, certificate.score_format)
 
 
 def _header(ring: str, requested: RequestedFinal, certificate: Certificate) -> HeaderLine:
@@ -246,6 +247,7 @@ def _header(ring: str, requested: RequestedFinal, certificate: Certificate) -> H
         hash=shown.hash,
         members=certificate.members,
         certificate=answer_from(CertificateLine, shown),
+        score_format=shown.score_format,
     )
 
 

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from agent.api.answers import answer_from, time_text
+from agent.api.answers import time_text
 from agent.api.call import Call
 from agent.api.certificates import (
     CertificateAnswer,
@@ -39,7 +39,8 @@ from agent.api.queries import GENERATION, LIMIT, OFFSET, SHARD
 from agent.boards.final_rows import CHUNK_ROWS, FinalRow, hash_of_shards, unpack_chunk
 from agent.boards.finals import Certificate
 from agent.boards.score_encoding import ScoreEncoding
-from agent.entry import time_ms
+from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.entry import Score, time_ms
 from agent.errors import Malformed
 from agent.finals.export_lines import name_of_row
 from agent.finals.standings import LATE_SHOWN_MAX, Pace
@@ -68,7 +69,7 @@ class FinalEntry(msgspec.Struct):
 
     rank: int
     member: str | None
-    score: int
+    score: Score
     reached_at: str | None
     banned: bool | UnsetType = UNSET
     member_digest: str | UnsetType = UNSET
@@ -103,8 +104,8 @@ class LateEntry(msgspec.Struct):
     """A member whose live and final scores differ. A missing score is null."""
 
     member: str
-    final_score: int | None
-    live_score: int | None
+    final_score: Score | None
+    live_score: Score | None
     reached_at: str | None
 
 
@@ -113,7 +114,7 @@ class BannedEntry(msgspec.Struct):
 
     rank: int
     member: str
-    score: int
+    score: Score
 
 
 class LateAnswer(msgspec.Struct):
@@ -151,15 +152,18 @@ async def _merged(call: Call, parts: Sequence[FinalAnswer | None]) -> web.Stream
     if is_export(call):
         return await export_merged(call, certificate, certificates, order, headers)
 
+    stored = (certificate.score_format or INTEGERS).stored
+
     def place(row: FinalEntry) -> tuple[int, int, str]:
         at_ms = None if row.reached_at is None else time_ms(row.reached_at, TIME_MS_MAX)
-        return order.place(row.score, at_ms, row.member)
+        return order.place(stored(row.score), at_ms, row.member)
 
     rows = sorted(chain(*(part.entries for part in known)), key=place, reverse=not encoding.low)
     before: tuple[int, int] | None = None
     for at, row in enumerate(rows):
-        row.rank = order.rank(before, row.score, at)
-        before = row.score, row.rank
+        score = stored(row.score)
+        row.rank = order.rank(before, score, at)
+        before = score, row.rank
     versions = {each.version for part in known for each in (part.certificate, *part.history)}
     pending = [part.pending for part in known if part.pending is not None]
     if pending:
@@ -255,7 +259,9 @@ async def _page(call: Call, requested: RequestedFinal, certificate: Certificate)
         late=late.members,
         offset=offset,
         total=certificate.members,
-        entries=[_entry(state, requested.board.name, row) for row in rows],
+        entries=[
+            _entry(state, requested.board.name, row, certificate.score_format) for row in rows
+        ],
     )
 
 
@@ -273,14 +279,14 @@ def _rows(
     return rows
 
 
-def _entry(state: State, board: str, row: FinalRow) -> FinalEntry:
+def _entry(state: State, board: str, row: FinalRow, score_format: ScoreFormat) -> FinalEntry:
     if row.member is not None and state.erased.closed(row.member):
         row = row.erased()  # the file follows in a moment
     name = name_of_row(row)
     entry = FinalEntry(
         rank=row.rank,
         member=name,
-        score=row.score,
+        score=score_format.show(row.score),
         reached_at=time_text(row.reached_ms),
     )
     if row.member is not None and state.bans.hides(row.member, board):
@@ -348,10 +354,10 @@ async def show_late(call: Call) -> LateAnswer:
         offset=offset,
         shown_max=LATE_SHOWN_MAX,
         entries=[
-            answer_from(
-                LateEntry,
-                member,
+            LateEntry(
                 member=member.member.decode(errors="replace"),
+                final_score=certificate.score_format.show_optional(member.final_score),
+                live_score=certificate.score_format.show_optional(member.live_score),
                 reached_at=time_text(member.reached_ms),
             )
             for member in late.shown[offset:end]
@@ -371,7 +377,7 @@ def _banned(
             count += 1
             if len(banned) < LATE_SHOWN_MAX:
                 name = row.member.decode(errors="replace")
-                banned.append(BannedEntry(row.rank, name, row.score))
+                banned.append(BannedEntry(row.rank, name, certificate.score_format.show(row.score)))
         if number % CHUNK_ROWS == 0:
             pace()
     return count, banned

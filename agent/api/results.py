@@ -24,7 +24,7 @@ from agent.boards.rules.base import ScoringRule
 from agent.crdt import body, hybrid_clock, result
 from agent.crdt.result import result_slot, retraction_slot
 from agent.crdt.slot import Kind
-from agent.entry import key_bytes, name_bytes, rfc3339
+from agent.entry import Score, key_bytes, name_bytes, rfc3339
 from agent.errors import Malformed, NotFound
 from agent.projection.expected import read_standings
 from agent.region.consistency import AsOf
@@ -37,7 +37,7 @@ class ResultAnswer(msgspec.Struct):
     """A stored result, with its event time, acceptance time and retraction status."""
 
     key: str
-    score: int
+    score: Score
     at: str
     accepted_at: str
     data: Any
@@ -66,7 +66,7 @@ class RetractionAnswer(msgspec.Struct):
     dry_run: bool
     changed: bool
     windows: list[str]
-    score: dict[str, int | None]
+    score: dict[str, Score | None]
     position: str
     as_of: AsOf
     max_lag_ms: int | None
@@ -107,7 +107,7 @@ def _result(
     kept = result.unpack(cell.value)
     return ResultAnswer(
         key=cell.name.decode(errors="replace"),
-        score=rule.amount(score),
+        score=rule.settings.entry_format.show(rule.amount(score)),
         at=rfc3339(kept.at_ms),
         accepted_at=rfc3339(hybrid_clock.ms_of(-hybrid)),
         data=body.unpack(kept.data),
@@ -159,7 +159,7 @@ async def retract_result(call: Call) -> RetractionAnswer:
         changed=changed,
         windows=sorted(each.window.id for each in placed if found[each.space][1]),
         score={
-            each.window.id: standing and standing.score
+            each.window.id: standing and each.definition.score_format.show(standing.score)
             for each, standing in zip(placed, standings, strict=True)
         },
         position=services.position(state),

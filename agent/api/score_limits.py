@@ -83,10 +83,11 @@ async def _check_shard(services: Services, shard: int, placed: BoardWindow, old_
         while page.last is not None:
             page = await scan_page(Scan(placed.definition, spaces, limit, old_limit, page.last))
         if page.score is not None:
+            show = placed.definition.score_format.show
             raise Conflict(
                 "board_conflict",
-                f"score: window {window!r} has a score of {page.score}, but the new definition can"
-                f" only rank scores within +-{limit}",
+                f"score: window {window!r} has a score of {show(page.score)}, but the new"
+                f" definition can only rank scores within +-{show(limit)}",
                 hint="widen score.min and score.max, use ties 'shared' or 'member', or reset the"
                 " board with the new definition",
             )

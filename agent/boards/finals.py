@@ -20,7 +20,8 @@ kept, and the older one is in force until these agents have certified the newer 
     d agent              (version, number, digest)                     number: counts up
     f agent              (version, number, digest and hash, or empty: thawed)
     o version agent      (1, ms, [without, reason, by])
-    Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards
+    Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards;
+                         the score format follows on boards with decimals or columns
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
                          agents store and forward this mark, and skip it as unreadable
 """
@@ -34,15 +35,17 @@ from hashlib import blake2b
 from typing import Literal, NamedTuple, TypeAlias
 
 import msgpack
+import msgspec
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.score_encoding import TICKS_MS, ScoreEncoding
-from agent.boards.score_format import EXACT_BITS
+from agent.boards.score_format import EXACT_BITS, INTEGERS, ScoreFormat
 from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name
 from agent.crdt.space import MARKS_SPACE
+from agent.errors import Refused
 from agent.limits import BODY_BYTES_MAX
 
 DIGEST_BYTES = 32
@@ -83,6 +86,7 @@ class Certificate(NamedTuple):
     agents: which ones had to agree, or how many where their names are too long to be kept.
     order: what orders the rows, on a ring with shards: those of all shards are merged by it, also
         after the board has changed.
+    score_format: how to show the rows' scores, also after the board has changed.
     """
 
     version: int
@@ -90,10 +94,15 @@ class Certificate(NamedTuple):
     members: int
     agents: tuple[str, ...] | int
     order: Order | None = None
+    score_format: ScoreFormat = INTEGERS
 
     def packed(self) -> bytes:
         """The body of its cell."""
-        fields = [self.hash, self.members, self.agents, *([self.order] if self.order else [])]
+        fields: list[object] = [self.hash, self.members, self.agents]
+        if not self.score_format.plain:
+            fields += [self.order, msgspec.to_builtins(self.score_format)]
+        elif self.order:
+            fields.append(self.order)
         data: bytes = msgpack.packb(fields)
         if len(data) > BODY_BYTES_MAX:
             assert isinstance(self.agents, tuple)
@@ -163,7 +172,9 @@ class Final:
                 0 <= members < 2**53
             ):
                 named = agents if isinstance(agents, int) else tuple(map(str, agents))
-                certificate = Certificate(version, hash_, members, named, _order_in(more))
+                certificate = Certificate(
+                    version, hash_, members, named, _order_in(more), _format_in(more)
+                )
                 self.certificates[version, name] = (minor, certificate)
 
     @property
@@ -349,6 +360,13 @@ def _order_in(more: list[object]) -> Order | None:
         ):
             return ties, low, b, epoch_ms, tick_ms
     return None
+
+
+def _format_in(more: list[object]) -> ScoreFormat:
+    try:
+        return msgspec.convert(more[1], ScoreFormat).checked() if more[1:] else INTEGERS
+    except (ValueError, Refused):
+        return INTEGERS
 
 
 def certifiable(placed: BoardWindow) -> bool:

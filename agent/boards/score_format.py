@@ -49,6 +49,10 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     order: Literal["high", "low"] = "high"
     decimals: Decimals = 0
 
+    def __post_init__(self) -> None:
+        """Keep `decimals` an integer; `Whole` decodes as a float."""
+        msgspec.structs.force_setattr(self, "decimals", int(self.decimals))
+
 
 class Digit(NamedTuple):
     """A column's place in a stored score: `sign` x its value is within `floor` + 0..2**bits - 1.
@@ -97,6 +101,11 @@ class ScoreFormat(
             least = (least << digit.bits) + digit.floor
         return least, least + (1 << sum(digit.bits for digit in self.digits)) - 1
 
+    def checked(self) -> ScoreFormat:
+        """Validate a format that was read from a cell or a file; raises as `checked_columns`."""
+        columns = checked_columns(self.columns, self.guard_bits) if self.columns else ()
+        return ScoreFormat(self.decimals, columns, self.guard_bits)
+
     def show(self, stored: int) -> Score:
         """Convert a stored score to its API form."""
         if not self.columns:
@@ -109,7 +118,9 @@ class ScoreFormat(
 
     def stored(self, shown: Score) -> int:
         """Invert `show`. Unlike `parse`, this accepts totals that have left their range."""
-        if not isinstance(shown, dict):
+        if isinstance(shown, int):
+            return int(shown * 10**self.decimals)
+        if isinstance(shown, float):
             return round(Decimal(repr(shown)).scaleb(self.decimals))
         stored = 0
         for digit in self.digits:
@@ -250,7 +261,7 @@ def _checked_column(column: Column, field: str, *, summed: bool) -> Column:
             hint="use 1 to 32 characters from a-z, 0-9 and '_', starting with a letter; reserved:"
             f" {', '.join(_RESERVED_NAMES)}",
         )
-    decimals = int(column.decimals)
+    decimals = column.decimals
     least = from_units(to_units(column.min, decimals, f"{field}.min"), decimals)
     greatest = from_units(to_units(column.max, decimals, f"{field}.max"), decimals)
     if least >= greatest:
@@ -261,7 +272,7 @@ def _checked_column(column: Column, field: str, *, summed: bool) -> Column:
 
 
 def _digit_of(column: Column, guard_bits: int) -> Digit:
-    decimals, sign = int(column.decimals), -1 if column.order == "low" else 1
+    decimals, sign = column.decimals, -1 if column.order == "low" else 1
     least, greatest = round(column.min * 10**decimals), round(column.max * 10**decimals)
     low, _, high = sorted((0, sign * least, sign * greatest))
     bits = (high - low).bit_length() + guard_bits

@@ -18,6 +18,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.final_rows import FinalRow
+from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.entry import Score
 
 FORMAT: Literal["tallyring final 1"] = "tallyring final 1"
 SIGNED_PREFIX = b"tallyring final export 1\n"
@@ -41,7 +43,7 @@ class HeaderLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The first line. `space` and `hash` are in hexadecimal; `members` counts the rows.
 
     `shards` is there on a ring with shards: the hash of each one's own final, null for one without.
-    `hash` is then over these (`hash_of_shards`).
+    `hash` is then over these (`hash_of_shards`). `score_format` describes decimals or columns.
     """
 
     format: Literal["tallyring final 1"]
@@ -55,6 +57,7 @@ class HeaderLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     members: int
     certificate: CertificateLine
     shards: list[str | None] | UnsetType = UNSET
+    score_format: ScoreFormat | UnsetType = UNSET
 
 
 class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -62,6 +65,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `member` is null once it was erased: then `member_digest` stands in the place of the salt.
     `shard` and `shard_rank` are there on a ring with shards: the digest is that of this rank.
+    `score` is the stored integer. With decimals or columns, `value` is the score that it encodes.
     """
 
     row: int
@@ -74,6 +78,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     member_digest: str | UnsetType = UNSET
     shard: int | UnsetType = UNSET
     shard_rank: int | UnsetType = UNSET
+    value: Score | UnsetType = UNSET
 
 
 class EndLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -93,10 +98,13 @@ line_of: Callable[[HeaderLine | RowLine | EndLine], bytes] = msgspec.json.Encode
 """The bytes of a line, without its end."""
 
 
-def lines_of_rows(rows: Iterable[FinalRow], first: int) -> bytes:
+def lines_of_rows(
+    rows: Iterable[FinalRow], first: int, score_format: ScoreFormat = INTEGERS
+) -> bytes:
     """The lines of rows; `first` is the number of the first one."""
     return b"".join(
-        line_of(_line_of_row(row, number)) + b"\n" for number, row in enumerate(rows, first)
+        line_of(_line_of_row(row, number, score_format)) + b"\n"
+        for number, row in enumerate(rows, first)
     )
 
 
@@ -108,7 +116,7 @@ def name_of_row(row: FinalRow) -> str | None:
         return None
 
 
-def _line_of_row(row: FinalRow, number: int) -> RowLine:
+def _line_of_row(row: FinalRow, number: int, score_format: ScoreFormat) -> RowLine:
     name = name_of_row(row)
     return RowLine(
         row=number,
@@ -119,7 +127,13 @@ def _line_of_row(row: FinalRow, number: int) -> RowLine:
         digest=row.digest.hex(),
         salt=UNSET if name is None else row.proof.hex(),
         member_digest=row.member_digest.hex() if name is None else UNSET,
+        value=value_of(row.score, score_format),
     )
+
+
+def value_of(score: int, score_format: ScoreFormat) -> Score | UnsetType:
+    """The `value` of a row. The digest does not cover it, so a verifier has to recompute it."""
+    return UNSET if score_format.plain else score_format.show(score)
 
 
 def read_line(kind: type[Line], line: bytes) -> Line:

@@ -25,6 +25,7 @@ from agent.boards.finals import (
     next_step,
     order_of,
 )
+from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.replica.final_marks import SayFinal
@@ -90,6 +91,7 @@ class PendingWindow:
     sum: DigestSum | None = None
     copied: dict[bytes, Copied] = field(default_factory=dict)
     bans: Bans | None = None
+    score_format: ScoreFormat = INTEGERS
     state: str = "closed"
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
@@ -197,6 +199,8 @@ def next_action(
     """
     final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
+    # Remembered, because the board may be reset between freezing and certifying.
+    pending.score_format = placed.definition.score_format if placed else pending.score_format
     if placed is not None and promises and may_say(space, final, state):
         if key is None:
             if makes_key(final, state):
@@ -230,7 +234,7 @@ def next_action(
             certificate = final.in_force
             if step == Step.CERTIFY:
                 order = order_of(placed.encoding) if has_shards and placed is not None else None
-                certificate = _certificate(final, state, held, order)
+                certificate = _certificate(final, state, held, order, pending.score_format)
             assert certificate is not None
             packed = certificate.packed()
             mark = SayFinal(space, Kind.CERTIFICATE, certificate.version, packed)
@@ -270,13 +274,17 @@ def mark_of_digest(
 
 
 def _certificate(
-    final: Final, state: State, held: Mapping[bytes, int], order: Order | None
+    final: Final,
+    state: State,
+    held: Mapping[bytes, int],
+    order: Order | None,
+    score_format: ScoreFormat,
 ) -> Certificate:
     mine = final.said(Kind.FROZEN, state.agent)
     assert mine is not None
     hash_ = mine[DIGEST_BYTES:]
     required = tuple(final.required(state.ring.names()))
-    return Certificate(final.version, hash_, held[hash_], required, order)
+    return Certificate(final.version, hash_, held[hash_], required, order, score_format)
 
 
 # --- what it depends on --------------------------------------------------------------------

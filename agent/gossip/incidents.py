@@ -40,6 +40,7 @@ AlarmName: TypeAlias = Literal[
     "redis_full",
     "overload",
     "scores_clamped",
+    "column_range",
     "redis_shared",
     "tokens_file",
     "advertise_missing",

@@ -56,7 +56,7 @@ GIVE_UP_S = 1.0  # for giving up the lease at the end
 CLAMPED_SHOWN = 5  # windows that the alarm names
 CAUSES_MAX = 10  # logged in one outage: the text of an error may change each time
 
-AlarmName = Literal["scores_clamped", "redis_shared"]
+AlarmName = Literal["scores_clamped", "column_range", "redis_shared"]
 
 
 class _Outage:
@@ -179,6 +179,8 @@ class Projector:
                 f"{f' and in {more} more windows' if more > 0 else ''}, so those members may be out"
                 " of order. Widen score.min and score.max, or use ties 'shared' or 'member'"
             )
+        if self._follower is not None and (problem := self._follower.windows.column_ranges.alarm()):
+            alarms["column_range"] = f"{self._config.name}: {problem}"
         return alarms
 
     def status(self) -> Status:
@@ -414,6 +416,9 @@ class Projector:
                 await self._look_at_server()
                 await follower.refill_lost()
                 await check_clamping(self._parts, follower.windows)
+                await follower.windows.column_ranges.check(
+                    self._writer.client, follower.windows.find
+                )
             busy = not await follower.update_due() or busy
             busy = await follower.backfill.fill() or busy
             if self._phase == Phase.REBUILDING and not self._writer.holding:

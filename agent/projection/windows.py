@@ -14,6 +14,7 @@ from agent.boards.definition import COUNTERS
 from agent.crdt.cell import Row
 from agent.crdt.space import decode_space
 from agent.limits import CLOCK_OFF_MS
+from agent.projection.column_ranges import ColumnRanges
 from agent.projection.expected import Projected
 from agent.projection.memory import Memory
 from agent.projection.policy import Policy
@@ -59,6 +60,7 @@ class MaterialisedWindows:
         self.outdated: dict[WindowId, None] = {}
         self.clamp_suspects: dict[WindowId, int] = {}
         self.clamped: set[WindowId] = set()
+        self.column_ranges = ColumnRanges()
         self._to_widen: set[WindowId] = set()
         self.clock = clock
         self._boards: dict[str, dict[str, MaterialisedWindow]] = {}
@@ -150,6 +152,7 @@ class MaterialisedWindows:
             del self._by_space[window.placed.space]
         self.outdated.pop(window.id, None)
         self.clamped.discard(window.id)
+        self.column_ranges.forget(window.id)
         self._to_widen.discard(window.id)
 
     # --- comparison with Redis ----------------------------------------------------------------
@@ -186,6 +189,7 @@ class MaterialisedWindows:
         window.wide = window.needs_wide = is_wide(meta, window.placed)
         if window.stored:
             self.clamp_suspects[window.id] = 0
+            self.column_ranges.adopt(window)
         ours = meta.get(TENURE) == self.rebuild_queue.tenure
         if not window.placed.computed:
             if not ours:
@@ -402,6 +406,7 @@ class MaterialisedWindows:
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
     ) -> None:
         """Add the steps that set scores in one of a window's sets."""
+        self.column_ranges.observe(window, pairs)
         change.add(key, self._encoded(window, key, pairs))
         ttl_ms = window.ttl_ms(self.clock)
         if ttl_ms is not None:

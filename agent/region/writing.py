@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.rules.base import Group, Note
 from agent.crdt.body import Undecoded
-from agent.entry import Entry, rfc3339
+from agent.entry import Entry, Score, rfc3339
 from agent.errors import (
     EntryError,
     Indefinite,
@@ -41,7 +41,7 @@ class EntryAnswer(msgspec.Struct):
     """
 
     member: str
-    score: dict[str, int]
+    score: Mapping[str, Score]
     late: list[str] | UnsetType = UNSET
     superseded: list[str] | UnsetType = UNSET
     duplicate: bool | UnsetType = UNSET
@@ -208,8 +208,12 @@ def _sendable(entry: Entry) -> Entry:
         sent.data = bytes(memoryview(sent.data.raw))
     for field in ("add", "score", "at"):
         number = getattr(sent, field)
-        if type(number) is int and abs(number) > INT64_MAX:
-            setattr(sent, field, INT64_MAX if number > 0 else -INT64_MAX)
+        if type(number) is int:
+            if abs(number) > INT64_MAX:
+                setattr(sent, field, INT64_MAX if number > 0 else -INT64_MAX)
+        elif type(number) is dict:
+            columns = {name: min(max(each, -INT64_MAX), INT64_MAX) for name, each in number.items()}
+            setattr(sent, field, columns)
     return sent
 
 
@@ -308,7 +312,12 @@ def _answers(
         if note.counted_ms is not None:
             answer.duplicate, answer.counted_at = True, rfc3339(note.counted_ms)
     board = receipt.state.catalog.find(group.board)
-    if board is not None and board.definition and board.definition.rule_type.rounded:
-        for answer in answers:
-            answer.rounded = {window: rounded(n) for window, n in answer.score.items()}
+    if board is None or board.definition is None:
+        return answers
+    if board.definition.rule_type.rounded:
+        for answer, by_window in zip(answers, scores, strict=True):
+            answer.rounded = {window: rounded(n) for window, n in by_window.items()}
+    elif not (score_format := board.definition.score_format).plain:
+        for answer, by_window in zip(answers, scores, strict=True):
+            answer.score = {window: score_format.show(n) for window, n in by_window.items()}
     return answers

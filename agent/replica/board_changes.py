@@ -14,6 +14,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import row_of
 from agent.errors import Conflict
 from agent.limits import CLOCK_OFF_MS
+from agent.replica import features
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
@@ -55,6 +56,21 @@ class BoardChange(Operation):
         return bool(cells)
 
 
+def _require_features(state: State, definition: Definition) -> None:
+    """Reject a definition that an active agent could not read (`feature_unsupported`)."""
+    calendars = any(
+        spec.name == "year" or spec.week_start or spec.reset_hour for spec in definition.windows
+    )
+    for feature, is_used in (
+        (features.DECIMALS, definition.decimals),
+        (features.COLUMNS, definition.columns),
+        (features.BEST_OF, definition.best_of),
+        (features.CALENDARS, calendars),
+    ):
+        if is_used:
+            state.ring.require(feature)
+
+
 def keys_are_shut(state: State, name: str, now_ms: int) -> bool:
     """Whether a board's keys of this moment are closed: a clock was ahead when that was done."""
     board = state.catalog.find(name)
@@ -73,6 +89,7 @@ class Define(BoardChange):
     def cells(self, batch: WriteBatch, hlc: int) -> Writes:
         """The new definition; none where it is in force."""
         state = batch.state
+        _require_features(state, self.definition)
         return definition_changes.define(
             state.catalog, state.agent, self.board, self.definition, hlc
         )
@@ -93,6 +110,8 @@ class Reset(BoardChange):
     def cells(self, batch: WriteBatch, hlc: int) -> Writes:
         """The new generation, and its definition."""
         state = batch.state
+        if self.definition is not None:
+            _require_features(state, self.definition)
         opens_keys = self.opens_keys or keys_are_shut(state, self.board, batch.now_ms)
         return definition_changes.reset(
             state.catalog, state.agent, self.board, self.definition, hlc, opens_keys=opens_keys

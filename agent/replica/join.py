@@ -13,9 +13,10 @@ from functools import lru_cache
 from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
+from agent.boards.rules.base import read_results
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
-from agent.crdt.cell import Row, row_of
+from agent.crdt.cell import MemberKey, Row, row_of
 from agent.crdt.idempotency_record import Effect, space_of
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
@@ -29,13 +30,20 @@ from agent.crdt.slot import (
     slot_of_replica,
 )
 from agent.crdt.space import BANS_SPACE, MARKS_SPACE, RING_SPACE, SPACES_KEPT, decode_space, is_own
-from agent.crdt.total import Total, grown, more_cells, of_results, with_registers, with_result
+from agent.crdt.total import (
+    ResultTotal,
+    Total,
+    grown,
+    more_cells,
+    with_registers,
+    with_result,
+)
 from agent.limits import INT64_MAX
 from agent.replica.exchange import Boot
 from agent.replica.membership import Cause
 from agent.replica.write_batch import WriteBatch
 
-_RESULT, _RETRACTION = bytes([Kind.RESULT]), bytes([Kind.RETRACTION])
+_RETRACTION = bytes([Kind.RETRACTION])
 _UP, _DOWN = bytes([Kind.UP]), bytes([Kind.DOWN])
 _RECORD = int(Kind.RECORD)
 _SKETCHES = frozenset({Kind.HLL, Kind.SKETCH})
@@ -56,6 +64,7 @@ class Join:
     batch: WriteBatch
     peer: str = ""
     counters: ImpliedCounters = field(default_factory=ImpliedCounters)
+    _results: dict[MemberKey, ResultTotal] = field(default_factory=dict)
 
     def join(self, row: Row) -> bool:
         """Join a received row, which keeps its stamp. Returns whether it changed the state."""
@@ -143,14 +152,27 @@ class Join:
             batch.totals[owner] = self._with_segment(row, current)
         elif kind == Kind.RESULT and old is None:
             retracted = batch.row((*owner, _RETRACTION + row.slot[1:])) is not None
-            batch.totals[owner] = (
-                more_cells(total, 1) if retracted else with_result(total, row[3:6], new=True)
-            )
+            if result.unpack(row[3:6]).best_of:
+                batch.totals[owner] = self._with_best_result(row, retracted=retracted)
+            elif retracted:
+                batch.totals[owner] = more_cells(total, 1)
+            else:
+                batch.totals[owner] = with_result(total, row[3:6], new=True)
         elif kind in (Kind.RESULT, Kind.RETRACTION):
-            cells = [*batch.rows_of((*owner, _RESULT)), *batch.rows_of((*owner, _RETRACTION))]
-            batch.totals[owner] = of_results((cell.slot, cell.value) for cell in cells)
+            self._results.pop(owner, None)
+            batch.totals[owner] = read_results(batch, owner).total()
         else:
             batch.totals[owner] = grown(total, kind, old, row[3:6])
+
+    def _with_best_result(self, row: Row, *, retracted: bool) -> Total | None:
+        """The total with a new `best_of` result. The member's other results are read once."""
+        owner = row[:2]
+        results = self._results.get(owner)
+        if results is None or results.total() != self.batch.total(owner):
+            results = self._results[owner] = read_results(self.batch, owner)
+        else:
+            results.add(row.slot, row.value, retracted=retracted)
+        return results.total()
 
     def _with_segment(self, row: Row, current: Row | None) -> Total:
         batch, owner = self.batch, row[:2]

@@ -13,7 +13,13 @@ from typing import TypeAlias
 from agent.crdt.cell import Value
 from agent.crdt.hyperloglog import EMPTY, registers
 from agent.crdt.slot import TALLIED_KINDS, Kind
-from agent.crdt.total import Total, combine, contribution, more_cells, with_registers, with_result
+from agent.crdt.total import (
+    ResultTotal,
+    Total,
+    combine,
+    contribution,
+    with_registers,
+)
 
 Retracted: TypeAlias = Callable[[bytes], Set[bytes]]
 """Which results of a member are taken back: their slots without the kind."""
@@ -36,17 +42,18 @@ class Adding:
         self._ask = retracted
         self._retracted: Set[bytes] | None = None
         self._sum: Total | None = None
-        self._results: Total | None = None
+        self._results: ResultTotal | None = None
         self._registers: Total | None = None
         self._segments: dict[bytes, bytes] = {}
 
     def add(self, slot: bytes, value: Value) -> None:
         """Add one cell, each once; one that is not tallied changes nothing."""
         kind = slot[0]
-        if kind == _RESULT:
-            self._add_result(slot, value)
-        elif kind == _RETRACTION:
-            self._results = more_cells(self._results, 1)
+        if kind in (_RESULT, _RETRACTION):
+            self._results = self._results or ResultTotal()
+            self._results.add(
+                slot, value, retracted=kind == _RETRACTION or self._is_retracted(slot)
+            )
         elif kind == _HLL:
             segment = slot[_SEGMENT_AT:]
             before = self._segments.get(segment, EMPTY)
@@ -56,17 +63,14 @@ class Adding:
         elif kind in TALLIED_KINDS:
             self._sum = combine(self._sum, contribution(kind, value))
 
-    def _add_result(self, slot: bytes, value: Value) -> None:
+    def _is_retracted(self, slot: bytes) -> bool:
         if self._retracted is None:
             self._retracted = self._ask(self._member)
-        if slot[1:] in self._retracted:
-            self._results = more_cells(self._results, 1)
-        else:
-            self._results = with_result(self._results, value, new=True)
+        return slot[1:] in self._retracted
 
     def total(self) -> Total | None:
         """The total; None if no cell counts towards one."""
-        return self._results or self._registers or self._sum
+        return self._results.total() if self._results else self._registers or self._sum
 
 
 def add_up(

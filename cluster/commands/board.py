@@ -11,6 +11,7 @@ import click
 
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
+from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, end_of, plural, safe
 
 # As in agent/boards/definition.py, which takes long to import.
@@ -31,6 +32,17 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
     def decorate(command: Command) -> Command:
         for option in (
             click.option(
+                "--best-of", type=int, help="With --keep-results: count only the best N results."
+            ),
+            click.option(
+                "--column",
+                "columns",
+                multiple=True,
+                help="Ranking criterion, for example 'time,min=0,max=600,order=low,decimals=2';"
+                " repeat for up to four, most significant first.",
+            ),
+            click.option("--decimals", type=int, help="Decimal places of scores, 0 to 6."),
+            click.option(
                 "--min-entries", type=int, help="For 'mean': minimum entries required for a rank."
             ),
             click.option("--half-life", help="For 'trend': time for an entry's weight to halve."),
@@ -39,14 +51,14 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
             click.option(
                 "--rate", help="Per-member rate limit as COUNT/SECONDS, for example 10/60."
             ),
-            click.option("--max", "score_max", type=int, help="Maximum score."),
-            click.option("--min", "score_min", type=int, help="Minimum score."),
+            click.option("--max", "score_max", type=number, help="Maximum score."),
+            click.option("--min", "score_min", type=number, help="Minimum score."),
             click.option(
                 "--window",
                 "windows",
                 multiple=True,
-                help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d';"
-                " can be repeated.",
+                help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d' or"
+                " 'week,week_start=sunday,reset_hour=4'; can be repeated.",
             ),
             click.option("--ties", type=click.Choice(TIES), help="Tie-breaking policy."),
             click.option("--grow-only", is_flag=True, help="For 'sum': reject negative amounts."),
@@ -66,15 +78,17 @@ def _definition(
     rule: str | None,
     grow_only: bool,
     windows: tuple[str, ...],
+    columns: tuple[str, ...],
     rate: str | None,
     keep_results: bool,
-    score_min: int | None,
-    score_max: int | None,
+    score_min: float | None,
+    score_max: float | None,
     **texts: str | int | None,
 ) -> dict[str, Any] | None:
     definition: dict[str, Any] = {"rule": rule, **texts}
     definition["grow_only"] = True if grow_only else None
     definition["windows"] = [_window(text) for text in windows] or None
+    definition["columns"] = [parse_column(text) for text in columns] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
     if (score_min is None) != (score_max is None):
@@ -103,6 +117,8 @@ def _window(text: str) -> dict[str, Any]:
             )
         word = value.strip()
         window[field.strip()] = _TRUTH.get(word, word)
+        if field.strip() == "reset_hour" and word.isdecimal():
+            window["reset_hour"] = int(word)
     start, end = window.get("start"), window.get("end")
     if isinstance(start, str) and isinstance(end, str):  # of a season
         window["end"] = end_of(end, lambda: datetime.fromisoformat(start))
@@ -234,11 +250,11 @@ def overruled(
 
 
 def _lost(answer: dict[str, Any]) -> Table:
-    made = Table("member", ">score", "reached")
+    made = Table("member", *score_headers(answer["entries"]), "reached")
     where = f"{answer['board']}, {answer['window']}, generation {answer['generation']}"
     made.title = f"{where}, under the definition of {answer['agent']}"
     for line in answer["entries"]:
-        made.add_row(safe(line["member"]), str(line["score"]), line["reached_at"] or "")
+        made.add_row(safe(line["member"]), *score_cells(line["score"]), line["reached_at"] or "")
     return made
 
 
@@ -263,6 +279,7 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
         rule = definition["rule"]
         rule += ", low" if definition["order"] == "low" else ""
         rule += ", grow-only" if definition["grow_only"] else ""
+        rule += f", best {definition['best_of']}" if "best_of" in definition else ""
         made.add_row(
             one["board"],
             rule,
@@ -274,9 +291,11 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
     return made
 
 
-def _range(score: dict[str, int]) -> str:
+def _range(score: dict[str, Any]) -> str:
     """A board's score range as text."""
     least, greatest = score["min"], score["max"]
+    if isinstance(least, dict):
+        return ", ".join(f"{name} {least[name]} to {greatest[name]}" for name in least)
     widest = -least == greatest == SCORE_MAX
     return "+-(2^53 - 1)" if widest else f"{least} to {greatest}"
 
@@ -374,7 +393,7 @@ def _window_changes(before: list[dict[str, Any]], after: list[dict[str, Any]]) -
             lines.append(f"  window {name}: added")
         lines += [
             f"  window {name}: {field} {json.dumps(was[name].get(field))} -> {json.dumps(value)}"
-            for field, value in window.items()
+            for field, value in (dict.fromkeys(was.get(name, ())) | window).items()
             if name in was and was[name].get(field) != value
         ]
     if not lines:

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.terminal import Table, plural, safe, say, show_table
 
@@ -38,24 +39,25 @@ def _head(answer: dict[str, Any]) -> str:
     if answer["why"]:
         return f"{where}: not ranked: {answer['why']}"
     if redis["problem"]:
-        score = "" if answer["score"] is None else f"score {answer['score']}, "
+        score = "" if answer["score"] is None else f"score {to_text(answer['score'])}, "
         return f"{where}: {score}rank unknown: {redis['problem']}"
     if answer["score"] is None:
         rank = f"rank {redis['rank']} of {redis['total']}"
         return f"{where}: {rank} in Redis, but no entry in the agent's database"
     reached = f", reached {answer['reached_at']}" if answer["reached_at"] else ""
-    return f"{where}: score {answer['score']}, rank {redis['rank']} of {redis['total']}{reached}"
+    score = to_text(answer["score"])
+    return f"{where}: score {score}, rank {redis['rank']} of {redis['total']}{reached}"
 
 
 def _parts(answer: dict[str, Any]) -> Table:
     made = Table("region", "agent", "kind", ">amount", "time", "key or actor")
     made.title = "score components"
     for part in answer["parts"]:
-        amount = "" if part["amount"] is None else str(part["amount"])
+        amount = "" if part["amount"] is None else to_text(part["amount"])
         who = part["region"] or "", part["agent"] or part["incarnation"] or ""
         made.add_row(*who, part["kind"], amount, part["at"] or "", safe(part["name"] or ""))
     for kind, total in answer["sums"].items():
-        made.add_row("", "", kind, str(total), "total", "")
+        made.add_row("", "", kind, to_text(total), "total", "")
     return made
 
 
@@ -65,7 +67,7 @@ def _keys(answer: dict[str, Any]) -> Table:
     for key in answer["keys"]:
         note = "duplicate from another region" if key["taken_out"] else ""
         who = key["region"] or "", key["agent"] or ""
-        made.add_row(safe(key["key"]), *who, str(key["amount"]), key["at"], note)
+        made.add_row(safe(key["key"]), *who, to_text(key["amount"]), key["at"], note)
     return made
 
 
@@ -76,7 +78,7 @@ def _lines(answer: dict[str, Any]) -> list[str]:
         until = f" until {ban['until']}" if ban["until"] else ""
         lines.append(f"banned on {where}{until} by {safe(ban['by'])}: {safe(ban['reason'])}")
     others = [
-        f"{window['window']} {window['score']}"
+        f"{window['window']} {to_text(window['score'])}"
         for window in answer["windows"]
         if window["score"] is not None
     ]

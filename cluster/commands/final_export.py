@@ -17,8 +17,10 @@ from types import MappingProxyType
 from msgspec import UNSET
 
 from agent.boards.final_rows import FinalHash, FinalRow, hash_of_shards
+from agent.boards.score_format import INTEGERS
 from agent.crdt.space import decode_space
-from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, read_row
+from agent.errors import Refused
+from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, read_row, value_of
 from agent.finals.signing import is_signed
 from agent.text_files import encoding_of
 
@@ -120,6 +122,8 @@ class Hashes:
         tied = before is not None and (before.score, before.rank) == (line.score, line.rank)
         if line.rank != line.row + 1 and not tied:
             raise ValueError(f"rank {line.rank} is inconsistent with row {line.row}")
+        if line.value != value_of(line.score, self._header.score_format or INTEGERS):
+            raise ValueError("the value does not match the score")
         self._parts[shard].add(row)
 
     def fit(self) -> bool:
@@ -135,7 +139,8 @@ def _header(line: bytes) -> HeaderLine:
     try:
         header = read_line(HeaderLine, line)
         decoded = decode_space(bytes.fromhex(header.space))
-    except ValueError as error:
+        (header.score_format or INTEGERS).checked()
+    except (ValueError, Refused) as error:
         raise ExportError(f"line 1 is not a valid export header: {error}") from None
     named = (header.board, header.generation, header.window)
     if decoded is None or (decoded.board, decoded.generation, decoded.window) != named:

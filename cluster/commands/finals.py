@@ -9,7 +9,9 @@ from typing import Any
 
 import click
 
+from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
     CommandError,
     Table,
@@ -286,13 +288,13 @@ def _other(shown: int, certificate: dict[str, Any]) -> str:
 
 
 def _rows(answer: dict[str, Any]) -> Table:
-    made = Table(">rank", "member", ">score", "reached", "")
+    made = Table(">rank", "member", *score_headers(answer["entries"]), "reached", "")
     for row in answer["entries"]:
         name = row["member"]
         made.add_row(
             str(row["rank"]),
             "(erased)" if name is None else safe(name),
-            str(row["score"]),
+            *score_cells(row["score"]),
             row["reached_at"] or "",
             "banned now" if row.get("banned") else "",
         )
@@ -314,12 +316,12 @@ def _late(answer: dict[str, Any]) -> Table | str:
             "",
         )
     for entry in answer["banned_entries"]:
-        made.add_row(safe(entry["member"]), str(entry["score"]), "", "", "banned now")
+        made.add_row(safe(entry["member"]), to_text(entry["score"]), "", "", "banned now")
     return made
 
 
-def _score(score: int | None) -> str:
-    return "absent" if score is None else str(score)
+def _score(score: Any) -> str:
+    return "absent" if score is None else to_text(score)
 
 
 @click.command(epilog="Example: tallyring certify trophies day:2026-11-30 --without us --dry-run")

@@ -7,7 +7,9 @@ from typing import Any
 
 import click
 
+from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import Table, safe
 
 
@@ -53,12 +55,14 @@ def _list(answer: dict[str, Any]) -> Table | str:
     title = f"{name} ({where})"
     if more is not None:
         title += f"; next page: --after '{safe(more)}'"
-    made = Table("key", ">score", "at", "accepted", "data", "", title=title)
+    made = Table(
+        "key", *score_headers(answer["results"]), "at", "accepted", "data", "", title=title
+    )
     for result in answer["results"]:
         data = "" if result["data"] is None else json.dumps(result["data"], ensure_ascii=False)
         made.add_row(
             safe(result["key"]),
-            str(result["score"]),
+            *score_cells(result["score"]),
             result["at"],
             result["accepted_at"],
             safe(data),
@@ -72,7 +76,7 @@ def _retracted(answer: dict[str, Any]) -> str:
     if not answer["changed"]:
         return f"{name}: result {key} was already retracted."
     scores = ", ".join(
-        f"{window}: {'no result left' if score is None else score}"
+        f"{window}: {'no result left' if score is None else to_text(score)}"
         for window, score in answer["score"].items()
     )
     if answer["dry_run"]:

@@ -8,7 +8,9 @@ from typing import Any
 
 import click
 
+from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.score_cells import number, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, say
 
 # So that "-2" is a number and not an option.
@@ -22,12 +24,15 @@ NUMBERS = {"ignore_unknown_options": True}
 )
 @click.argument("board")
 @click.argument("member")
-@click.argument("amount", type=int)
+@click.argument("amount", type=number)
 @click.option("--at", help="Event time (RFC 3339). Default: now.")
 @click.option("--key", help="Idempotency key, so that retries count once. Requires --at.")
 @api_options
-def add(api: Api, board: str, member: str, amount: int, at: str | None, key: str | None) -> None:
-    """Add AMOUNT, which may be negative, to MEMBER on a 'sum', 'mean' or 'trend' BOARD."""
+def add(api: Api, board: str, member: str, amount: Any, at: str | None, key: str | None) -> None:
+    """Add AMOUNT, which may be negative, to MEMBER on a 'sum', 'mean' or 'trend' BOARD.
+
+    On a board with columns, AMOUNT names them: points=3,goals=2.
+    """
     _write(api, board, {"member": member, "add": amount, "at": at, "key": key})
 
 
@@ -38,7 +43,7 @@ def add(api: Api, board: str, member: str, amount: int, at: str | None, key: str
 )
 @click.argument("board")
 @click.argument("member")
-@click.argument("value", type=int)
+@click.argument("value", type=number)
 @click.option("--at", help="Event time (RFC 3339). Default: now.")
 @click.option("--data", help="JSON to store with the score (up to 1 KiB).")
 @click.option("--key", help="Result key, for boards that store results. Requires --at.")
@@ -47,12 +52,15 @@ def score(
     api: Api,
     board: str,
     member: str,
-    value: int,
+    value: Any,
     at: str | None,
     data: str | None,
     key: str | None,
 ) -> None:
-    """Submit VALUE for MEMBER on a BOARD with rule 'best' or 'latest'."""
+    """Submit VALUE for MEMBER on a BOARD with rule 'best' or 'latest'.
+
+    On a board with columns, VALUE names all of them: level=7,time=61.25.
+    """
     try:
         parsed = None if data is None else json.loads(data)
     except ValueError as error:
@@ -70,7 +78,7 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     rank = f", rank {one['rank']}" if one.get("rank") else ""
     by_window = one["score"]
     shown = ", ".join(
-        f"{score}" if len(by_window) == 1 else f"{score} ({window})"
+        to_text(score) if len(by_window) == 1 else f"{to_text(score)} ({window})"
         for window, score in by_window.items()
     )
     late = f"; late for {', '.join(one['late'])}" if one.get("late") else ""
@@ -189,9 +197,11 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     with_data = any(line["data"] is not None for line in lines)
     rounds = any("rounded" in line for line in lines)
     more = [*[">rounded"] * rounds, "reached", *["data"] * with_data]
-    made = Table(">rank", "member", ">score", *more, title=title)
+    made = Table(">rank", "member", *score_headers(lines), *more, title=title)
     for line in lines:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
         cells = [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
-        made.add_row(str(line["rank"]), safe(line["member"]), str(line["score"]), *cells, *data)
+        made.add_row(
+            str(line["rank"]), safe(line["member"]), *score_cells(line["score"]), *cells, *data
+        )
     return made

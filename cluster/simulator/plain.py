@@ -98,6 +98,9 @@ def _of_results(definition: Definition, slots: Mapping[bytes, Value]) -> Score |
     ]
     if not standing:
         return None
+    if definition.best_of:
+        standing.sort(key=lambda each: (each[0] if definition.low else -each[0], each[1]))
+        del standing[definition.best_of :]
     if definition.rule in ADDED:
         times = [at_ms for number, at_ms in standing if number > 0]
         times = times or [at_ms for _, at_ms in standing]
@@ -118,7 +121,10 @@ def total(slots: Mapping[bytes, Value]) -> int:
     kept = {slot: value for slot, value in slots.items() if slot[:1] == b"K"}
     if kept:
         rule = msgpack.unpackb(next(iter(kept.values()))[2])[0]
-        standing = _of_results(_RULES[rule], slots)
+        definition = _RULES.get(rule) or Definition(
+            rule="sum", order="low" if rule[1] == "-" else "high", best_of=int(rule[2:])
+        )
+        standing = _of_results(definition, slots)
         return 0 if standing is None else standing.score
     standing = _of_counter(slots)
     return 0 if standing is None else standing.score

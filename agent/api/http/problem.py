@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 from aiohttp import web
 
+from agent.entry import Score
 from agent.errors import (
     EntryError,
     Indefinite,
@@ -75,7 +76,7 @@ class PreviousRank(msgspec.Struct):
 
     window: str
     rank: int
-    score: int
+    score: Score
     total: int
 
 

@@ -1,0 +1,101 @@
+"""Finds windows in which a column's total is outside its declared range.
+
+Each region checks ranges against the entries that it has, so concurrent writes and retractions can
+exceed them. One such member per window is remembered. When it is back in range, and after a
+restart, the sorted set is scanned for another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import islice
+
+from agent.projection.window import MaterialisedWindow, WindowId
+from agent.ranks.client import RankClient
+
+WINDOWS_PER_CHECK = 8
+MEMBERS_PER_CHECK = 500
+
+
+class ColumnRanges:
+    """Tracks the windows of `sum` boards with columns.
+
+    exceeded: per window, a member that is out of range and the column's name.
+    """
+
+    def __init__(self) -> None:
+        self.exceeded: dict[WindowId, tuple[bytes, str]] = {}
+        self._cursors: dict[WindowId, int] = {}  # the windows to check, with their ZSCAN cursors
+
+    def adopt(self, window: MaterialisedWindow) -> None:
+        """Schedule a scan of a set that an earlier process wrote."""
+        if window.placed.definition.score_format.guard_bits:
+            self._cursors[window.id] = 0
+
+    def observe(self, window: MaterialisedWindow, pairs: Sequence[bytes]) -> None:
+        """Check scores that are being written; composites and members alternate."""
+        if window.placed.definition.score_format.guard_bits:
+            self._find(window, pairs[1::2], pairs[::2], window.placed.encoding.b)
+
+    def forget(self, id_: WindowId) -> None:
+        """Stop tracking a window."""
+        self.exceeded.pop(id_, None)
+        self._cursors.pop(id_, None)
+
+    def alarm(self) -> str:
+        """The alarm's message, or "" if all totals are in range. It names no members."""
+        if not self.exceeded:
+            return ""
+        (board, window), (_, column) = min(self.exceeded.items())
+        more = len(self.exceeded) - 1
+        return (
+            f"a total is outside the range of column {column!r} on board {board!r} ({window})"
+            f"{f', and in {more} more windows' if more else ''}. Beyond 3.5 range widths it would"
+            " corrupt the preceding column. Correct the score, or reset the board with wider ranges"
+        )
+
+    async def check(
+        self, client: RankClient, find: Callable[[WindowId], MaterialisedWindow | None]
+    ) -> None:
+        """Advance the checks of the windows that have waited longest."""
+        for id_ in list(islice(self._cursors, WINDOWS_PER_CHECK)):
+            self._cursors[id_] = self._cursors.pop(id_)
+            window = find(id_)
+            if window is None or not window.placed.definition.score_format.guard_bits:
+                self.forget(id_)
+            elif window.filling is not None:
+                self._cursors[id_] = 0
+            else:
+                await self._check_window(client, window)
+
+    async def _check_window(self, client: RankClient, window: MaterialisedWindow) -> None:
+        b = window.placed.encoding.in_redis(wide=window.wide).b
+        if window.id in self.exceeded:
+            member, _ = self.exceeded[window.id]
+            composite = await client.command("ZSCORE", window.key, member)
+            if composite is not None and self._find(window, [member], [composite], b):
+                return
+        cursor, page = await client.command(
+            "ZSCAN", window.key, self._cursors[window.id], "COUNT", MEMBERS_PER_CHECK
+        )
+        if self._find(window, page[::2], page[1::2], b):
+            return
+        self._cursors[window.id] = int(cursor)
+        if not int(cursor):
+            self.forget(window.id)
+
+    def _find(
+        self,
+        window: MaterialisedWindow,
+        members: Sequence[bytes],
+        composites: Sequence[bytes],
+        b: int,
+    ) -> bool:
+        """Remember the first member that is out of range; return whether there is one."""
+        score_format = window.placed.definition.score_format
+        for member, composite in zip(members, composites, strict=True):
+            column = score_format.column_out_of_range(int(float(composite)) >> b)
+            if column is not None:
+                self.exceeded[window.id], self._cursors[window.id] = (member, column), 0
+                return True
+        return False
