@@ -8,13 +8,17 @@ import json
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import uvloop
+from aiohttp import ClientError
 from rich.console import Console
 
 from bench import writes
 from bench.closing import closing
+from bench.expiry import expiry, maintenance
+from bench.faults import faults
 from bench.figures import Figure, show
 from bench.fingerprints import fingerprints
 from bench.keys import keys
@@ -25,9 +29,10 @@ from bench.match import match
 from bench.merges import merges
 from bench.ranks import ranks
 from bench.refill import refill
+from bench.replication import peer, regions
 from bench.scale import scale as shards
 from bench.windows import windows
-from bench.world import FULL, QUICK, Scale, World, world
+from bench.world import DAILY, FULL, QUICK, Scale, World, world
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
 
@@ -43,7 +48,18 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
     "ranks": ranks,
     "refill": refill,
 }
-GROUPS = ("match", "scale", *ON_ONE_AGENT, "closing", "merges", "fingerprints", "links")
+KEYED_RESULTS = {each.__name__: each for each in (match, expiry, maintenance, peer, regions)}
+GROUPS = (
+    *KEYED_RESULTS,
+    "scale",
+    *ON_ONE_AGENT,
+    "closing",
+    "merges",
+    "fingerprints",
+    "links",
+    "faults",
+)
+DAILY_GROUPS = ("match", "expiry", "peer")
 NEED_FILL = {"random", "ranks", "refill"}
 
 
@@ -51,9 +67,12 @@ async def run(
     folder: Path, scale: Scale, groups: set[str], console: Console, figures: list[Figure]
 ) -> None:
     """Run the chosen groups of measurements, and add each one's figures."""
-    if "match" in groups:
-        console.print("measuring match ...")
-        figures += await match(folder / "match", scale)
+    for name, scenario in KEYED_RESULTS.items():
+        if name in groups:
+            console.print(f"measuring {name} ...")
+            async for figure in scenario(folder / name, scale):
+                console.print(f"  {figure.name}: {figure.middle:,.1f} {figure.unit}")
+                figures.append(figure)
     if "scale" in groups:
         console.print("measuring scale ...")
         figures += await shards(folder / "scale", scale)
@@ -77,6 +96,9 @@ async def run(
     if "fingerprints" in groups:
         console.print("measuring fingerprints ...")
         figures += await asyncio.to_thread(fingerprints, folder / "fingerprints", scale)
+    if "faults" in groups:
+        console.print("measuring faults ...")
+        figures += await faults(folder / "faults", scale)
     if "links" in groups:
         console.print("measuring links ...")
         figures += await links(folder / "links", scale)
@@ -89,6 +111,14 @@ def main() -> int:
     parser.add_argument(
         "--quick", action="store_true", help="fewer, shorter rounds; 100,000 members"
     )
+    parser.add_argument(
+        "--daily", action="store_true", help="match, expiry and peer in about two minutes"
+    )
+    parser.add_argument("--players", type=int, help="number of members; default 1,000,000")
+    parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
+    parser.add_argument(
+        "--compare-with", type=Path, metavar="CHECKOUT", help="peer: also measure this version"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
         "groups", nargs="*", metavar="GROUP", help=f"only these: {', '.join(GROUPS)}"
@@ -97,9 +127,19 @@ def main() -> int:
     unknown = set(options.groups) - set(GROUPS)
     if unknown:
         parser.error(f"unknown: {', '.join(sorted(unknown))}; known: {', '.join(GROUPS)}")
-    scale = QUICK if options.quick else FULL
+    preset = DAILY if options.daily else QUICK if options.quick else FULL
+    scale = replace(
+        preset,
+        population=preset.population if options.players is None else options.players,
+        seconds=preset.seconds if options.seconds is None else options.seconds,
+        compare_with=options.compare_with,
+    )
+    if scale.population < 100 or not scale.seconds > 0:
+        parser.error("--players must be at least 100, and --seconds positive")
+    if scale.compare_with and not (scale.compare_with / "agent").is_dir():
+        parser.error(f"--compare-with: {scale.compare_with} is not a Tallyring checkout")
     console = Console(stderr=options.json)
-    groups = set(options.groups) or set(GROUPS)
+    groups = set(options.groups) or set(DAILY_GROUPS if options.daily else GROUPS)
     figures: list[Figure] = []
     failed = ""
     try:
@@ -108,7 +148,7 @@ def main() -> int:
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(run(Path(folder), scale, groups, console, figures))
-    except (RingError, LoadError) as error:  # what was measured until then is shown
+    except (RingError, LoadError, ClientError) as error:  # what was measured until then is shown
         failed = f"error: {error}\n"
     if options.json:
         print(json.dumps([figure.document() for figure in figures]))

@@ -1,8 +1,8 @@
 """A fast client for HTTP and RESP: N connections with one open request each.
 
 It runs in a process of its own and does as little as possible per answer (find its end, send the
-next prepared request), so that what is measured is the server. Requests are prepared before the
-clock starts. A status other than 200, or a RESP error, ends the run.
+next prepared request), so that what is measured is the server.
+A status other than 200, or a RESP error, ends the run.
 """
 
 from __future__ import annotations
@@ -11,15 +11,19 @@ import asyncio
 import multiprocessing
 import time
 from array import array
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import cycle
+from math import inf
 from typing import cast
 
 import uvloop
 
 CONNECT_S = 10.0
+BUSY_PAUSE_S = 0.02
+_BUSY = b"HTTP/1.1 503"
 
 
 class LoadError(Exception):
@@ -34,13 +38,17 @@ class Load:
     arguments: of `build`.
     replies: how many RESP lines end one answer; 0 for HTTP.
     again: start over when all requests were sent; else that ends the run.
+    per_s: requests per second at most. Latency then counts from when a request was due.
+    tolerates_busy: after a 503, pause and send another request; its latency includes the wait.
     """
 
-    build: Callable[..., list[bytes]]
+    build: Callable[..., Iterable[bytes]]
     arguments: tuple[object, ...]
     connections: int = 64
     replies: int = 0
     again: bool = True
+    per_s: float = inf
+    tolerates_busy: bool = False
     port: int = 0
     seconds: float = 0.0
 
@@ -100,13 +108,20 @@ class _Connection(asyncio.Protocol):
         self._run.ended(exc)
 
     def go(self) -> None:
-        """Send the next request, or nothing when the run is over."""
+        """Send the next request when it is due."""
+        now = time.perf_counter()
+        self._sent = self._run.due(now)
+        if self._sent > now:
+            asyncio.get_running_loop().call_later(self._sent - now, self._send)
+        else:
+            self._send()
+
+    def _send(self) -> None:
         request = self._run.next()
         assert self._transport is not None
         if request is None:
             self._transport.close()
             return
-        self._sent = time.perf_counter()
         self._transport.write(request)
 
     def data_received(self, data: bytes) -> None:
@@ -118,7 +133,10 @@ class _Connection(asyncio.Protocol):
         except LoadError as error:
             self._run.fail(error)
             return
-        if is_complete:
+        if is_complete and data.startswith(_BUSY):
+            self._buffer = b""
+            asyncio.get_running_loop().call_later(BUSY_PAUSE_S, self._send)
+        elif is_complete:
             self._buffer = b""
             self._run.latencies.append(time.perf_counter() - self._sent)
             self.go()
@@ -129,19 +147,28 @@ class _Connection(asyncio.Protocol):
 class _Run:
     """One run of a load."""
 
-    def __init__(self, load: Load, requests: Sequence[bytes], ended: asyncio.Future[None]) -> None:
+    def __init__(self, load: Load, requests: Iterable[bytes], ended: asyncio.Future[None]) -> None:
         self._is_exhausted = False
         self._requests: Iterator[bytes] = cycle(requests) if load.again else iter(requests)
         self._deadline = 0.0
         self._seconds = load.seconds
         self._open = load.connections
-        self.complete = _resp_complete(load.replies) if load.replies else _http_complete
+        self._interval_s, self._due = 1 / load.per_s, 0.0
+        self.complete: Callable[[bytes], bool] = partial(_http_complete, load.tolerates_busy)
+        if load.replies:
+            self.complete = _resp_complete(load.replies)
         self.latencies: list[float] = []
         self._ended = ended
 
     def begin(self) -> None:
         """Start the clock."""
-        self._deadline = time.perf_counter() + self._seconds
+        self._due = time.perf_counter()
+        self._deadline = self._due + self._seconds
+
+    def due(self, now: float) -> float:
+        """Return when the next request is to be sent."""
+        self._due += self._interval_s
+        return self._due if self._interval_s else now
 
     def next(self) -> bytes | None:
         """The next request; None when time is up or all were sent."""
@@ -166,11 +193,11 @@ class _Run:
             self._ended.set_exception(error)
 
 
-def _http_complete(data: bytes) -> bool:
+def _http_complete(tolerates_busy: bool, data: bytes) -> bool:
     head = data.find(b"\r\n\r\n")
     if head < 0:
         return False
-    if not data.startswith(b"HTTP/1.1 200"):
+    if not data.startswith(b"HTTP/1.1 200") and not (tolerates_busy and data.startswith(_BUSY)):
         raise LoadError(data[:600].decode(errors="replace"))
     at = data.find(b"Content-Length: ", 0, head)
     length = int(data[at + 16 : data.find(b"\r\n", at)])
@@ -214,8 +241,10 @@ def _in_process(load: Load) -> Driven:
 class Clients:
     """The client's process, kept for all loads; use it with `with`."""
 
-    def __init__(self) -> None:
-        self._pool = ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("spawn"))
+    def __init__(self, concurrent_loads: int = 1) -> None:
+        self._pool = ProcessPoolExecutor(
+            concurrent_loads, mp_context=multiprocessing.get_context("spawn")
+        )
 
     def __enter__(self) -> Clients:
         return self

@@ -6,53 +6,75 @@ new to the totals, and notes the new totals for whatever fills the ranks.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
+import time
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.game import call
+from bench.postgres_service import TIE_BITS, WINDOWS
 from cluster.local_ring.agent import free_port
+from cluster.local_ring.rank_servers import start_server
 
 # Debian keeps the server's programs out of the path.
 PLACES = "/usr/lib/postgresql/*/bin"
 SUPERUSER = "postgres"
+START_S = 60.0
 SCHEMA = """
-CREATE TABLE results (
-    match text, player int, points int, ended timestamptz, PRIMARY KEY (player, match)
+CREATE TABLE results (player text COLLATE "C", match text COLLATE "C", points int, ended_ms bigint);
+CREATE TABLE totals (player text COLLATE "C", span int, points bigint, reached_ms bigint)
+    WITH (fillfactor = 85);
+CREATE TABLE outbox (id bigserial PRIMARY KEY, player text, body jsonb);
+CREATE TABLE rank_outbox (
+    id bigserial PRIMARY KEY, player text, scores bigint[], reached_ms bigint
 );
-CREATE TABLE totals (
-    span int, player int, points bigint, reached timestamptz, PRIMARY KEY (span, player)
-);
-CREATE TABLE outbox (id bigserial PRIMARY KEY, player int, body jsonb);
 INSERT INTO totals
-    SELECT span, player, 100, now()
-    FROM generate_series(1, 3) span, generate_series(1, {players}) player;
+    SELECT 'm' || lpad((number / 3)::text, 8, '0'), 1 + number % 3, 100, 0
+    FROM generate_series(0, 3 * {players} - 1) number;
 INSERT INTO results
-    SELECT 'old-' || number, 1 + number % {players}, 1, now()
+    SELECT 'm' || lpad((number % {players})::text, 8, '0'), 'old-' || number, 1, 0
     FROM generate_series(1, {keys}) number;
-VACUUM ANALYZE;
+ALTER TABLE totals ADD PRIMARY KEY (player, span);
+ALTER TABLE results ADD PRIMARY KEY (player, match) WITH (fillfactor = 70);
+VACUUM ANALYZE totals, results;
 CHECKPOINT;
 """
+SETTINGS = {
+    "listen_addresses": "",
+    "shared_buffers": "512MB",
+    "maintenance_work_mem": "512MB",
+    "max_wal_size": "4GB",
+    "jit": "off",
+    "plan_cache_mode": "force_generic_plan",
+    "enable_seqscan": "off",  # the outbox is empty whenever a plan is made
+}
+FILL_RANKS = """
+for n = ARGV[1], ARGV[2] - 1 do redis.call('ZADD', KEYS[1], ARGV[3], string.format('m%08d', n)) end
+"""
+FILL_STEP = 100_000
 RESULTS = """
 \\set first random(1, 9000000000000000)
 BEGIN;
 WITH new AS (
     INSERT INTO results
     SELECT
-        :first || '-' || i, 1 + floor(random() * {players})::int, floor(random() * 100)::int, now()
+        'm' || lpad(floor(random() * {players})::text, 8, '0'),
+        :first || '-' || i, floor(random() * 100)::int, 1
     FROM generate_series(1, {size}) i
     ON CONFLICT DO NOTHING RETURNING player, points
 ), added AS (
     SELECT player, sum(points) points FROM new GROUP BY player ORDER BY player
 ), told AS (
     INSERT INTO totals
-    SELECT span, player, points, now() FROM generate_series(1, 3) span, added ORDER BY 1, 2
-    ON CONFLICT (span, player)
-    DO UPDATE SET points = totals.points + excluded.points, reached = now()
+    SELECT player, span, points, 1 FROM generate_series(1, 3) span, added ORDER BY 1, 2
+    ON CONFLICT (player, span)
+    DO UPDATE SET points = totals.points + excluded.points, reached_ms = excluded.reached_ms
     RETURNING span, player, totals.points
 )
 INSERT INTO outbox (player, body)
@@ -63,12 +85,20 @@ COMMIT;
 
 @dataclass(frozen=True, slots=True)
 class Postgres:
-    """A running server that holds players and keys."""
+    """A running server that holds players and keys, and the service in front of it."""
 
     programs: Path
     folder: Path
     port: int
     players: int
+    service_port: int
+    pids: tuple[int, ...]  # of the server and the service
+
+    async def drain(self) -> float:
+        """Wait until the service's Valkey has all results; returns the seconds that took."""
+        began = time.monotonic()
+        await call(f"http://127.0.0.1:{self.service_port}/drained")
+        return time.monotonic() - began
 
     def results_per_s(self, size: int, clients: int, seconds: float) -> float:
         """Results a second, `size` in a transaction."""
@@ -84,15 +114,40 @@ class Postgres:
         return float(match[1]) * size
 
 
-@contextmanager
-def postgres(folder: Path, players: int, keys: int) -> Iterator[Postgres | None]:
-    """A server with this many players and keys; None where PostgreSQL is not installed."""
+async def start_postgres(
+    stack: AsyncExitStack, folder: Path, players: int, keys: int
+) -> Postgres | None:
+    """Start and fill the server, its service and a Valkey; None if PostgreSQL is not installed."""
+    programs, port, service_port = _programs(), free_port(), free_port()
+    if programs is None:
+        return None
+    schema = SCHEMA.format(players=players, keys=keys)
+    server_pid = await asyncio.to_thread(_start, stack, programs, folder, port, schema)
+    valkey = await start_server(stack, folder / "valkey", "--save", "")
+    for window in WINDOWS:
+        for first in range(0, players, FILL_STEP):
+            last = min(first + FILL_STEP, players)
+            await valkey.ask("EVAL", FILL_RANKS, 1, window, first, last, 100 << TIE_BITS)
+    dsn = f"postgresql://{SUPERUSER}@/postgres?host={folder}&port={port}"
+    service = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "bench.postgres_service", str(service_port), dsn, valkey.url
+    )
+    stack.push_async_callback(service.wait)
+    stack.callback(service.kill)
+    started = Postgres(programs, folder, port, players, service_port, (server_pid, service.pid))
+    async with asyncio.timeout(START_S):
+        await started.drain()
+    return started
+
+
+def _programs() -> Path | None:
     path = os.pathsep.join([*map(str, sorted(Path("/").glob(PLACES[1:]))), os.environ["PATH"]])
     pgbench = shutil.which("pgbench", path=path)
-    if pgbench is None:
-        yield None
-        return
-    programs, port = Path(pgbench).resolve().parent, free_port()
+    return None if pgbench is None else Path(pgbench).resolve().parent
+
+
+def _start(stack: AsyncExitStack, programs: Path, folder: Path, port: int, schema: str) -> int:
+    """Start a new server and run the schema's statements; returns its process id."""
     folder.mkdir(parents=True)
     if os.geteuid() == 0:  # which PostgreSQL refuses to run as
         shutil.chown(folder, SUPERUSER)
@@ -100,17 +155,14 @@ def postgres(folder: Path, players: int, keys: int) -> Iterator[Postgres | None]
             parent.chmod(parent.stat().st_mode | 0o011)
     data = folder / "data"
     _run(programs / "initdb", "-D", data, "-A", "trust", "-U", SUPERUSER)
-    options = f"-p {port} -k {folder} -c listen_addresses= -c shared_buffers=512MB"
+    settings = " ".join(f"-c {name}={value}" for name, value in SETTINGS.items())
     control = programs / "pg_ctl", "-D", data, "-w", "-l", folder / "log"
-    _run(*control, "-o", options, "start")
-    try:
-        filled = SCHEMA.format(players=players, keys=keys)
-        shell = programs / "psql", "-h", folder, "-p", str(port), "-U", SUPERUSER, "-q"
-        for statement in filter(str.strip, filled.split(";")):
-            _run(*shell, "-c", statement, "postgres")
-        yield Postgres(programs, folder, port, players)
-    finally:
-        _run(*control, "-m", "immediate", "stop")
+    _run(*control, "-o", f"-p {port} -k {folder} {settings}", "start")
+    stack.callback(_run, *control, "-m", "immediate", "stop")
+    shell = programs / "psql", "-h", folder, "-p", str(port), "-U", SUPERUSER, "-q"
+    for statement in filter(str.strip, schema.split(";")):
+        _run(*shell, "-c", statement, "postgres")
+    return int((data / "postmaster.pid").read_text().split()[0])
 
 
 def _run(*command: Path | str) -> str:

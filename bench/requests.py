@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from array import array
+from collections.abc import Iterator, Sequence
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from agent.shards import shard_of
 
 HOT_MEMBERS = 10
+_RESULT = b'{"member":"m%08d","add":%d,"key":"%016x","at":%d}'
 _SPREAD = 7_368_787  # a prime: has no factor in common with any round number
 
 
@@ -91,36 +93,49 @@ def keyed_batches(
     return made
 
 
-def results(
-    board: str,
-    size: int,
-    population: int,
-    seed: int,
-    batches: int,
-    shard: int | None = None,
-) -> list[bytes]:
-    """Requests of `size` match results of random members, each with a key and the time of now.
+class FastClock(NamedTuple):
+    """Event time that passed `start_ms` at the Unix time `began_s`; by default the real time."""
 
-    shard: of two, whose members they are; by default of both.
+    start_ms: int = 0
+    began_s: float = 0.0
+    speed: float = 1.0
+
+    def now_ms(self) -> int:
+        """Return the current event time."""
+        return self.start_ms + int((time.time() - self.began_s) * self.speed * 1000)
+
+
+class Results(NamedTuple):
+    """Keyed match results of random members, `size` per request; each seed has its own keys.
+
+    shard: only members of this shard of two.
+    retries: another seed. Each request ends with the first result of that seed's request.
     """
-    random, now_ms = Random(seed), time.time_ns() // 1_000_000
-    numbers: Sequence[int] = range(population)
-    if shard is not None:
-        numbers = [each for each in numbers if shard_of(member(each).encode(), 2) == shard]
-    made = []
-    for _ in range(batches):
-        entries = [
-            {
-                "member": member(random.choice(numbers)),
-                "add": random.randrange(100),
-                "key": key(random),
-                "at": now_ms,
-            }
-            for _ in range(size)
-        ]
-        body = entries[0] if size == 1 else {"entries": entries}
-        made.append(_http("POST", f"/v1/boards/{board}/entries", body))
-    return made
+
+    board: str
+    size: int
+    population: int
+    seed: int
+    shard: int | None = None
+    clock: FastClock = FastClock()
+    retries: int | None = None
+
+    def requests(self) -> Iterator[bytes]:
+        """Return endless requests, each built when it is sent so that its `at` is current."""
+        numbers: Sequence[int] = range(self.population)
+        if self.shard is not None:
+            numbers = [n for n in numbers if shard_of(member(n).encode(), 2) == self.shard]
+        own, other = Random(self.seed), Random(self.retries)
+
+        def request() -> bytes:
+            keys, at_ms = array("Q", own.randbytes(8 * self.size)), self.clock.now_ms()
+            if self.retries is not None:
+                keys[-1] = array("Q", other.randbytes(8 * self.size))[0]
+            entries = [_RESULT % (numbers[k % len(numbers)], k % 97, k, at_ms) for k in keys]
+            body = entries[0] if self.size == 1 else b'{"entries":[%b]}' % b",".join(entries)
+            return _http("POST", f"/v1/boards/{self.board}/entries", msgspec.Raw(body))
+
+        return iter(request, None)
 
 
 def random_batches(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,8 +11,9 @@ import aiohttp
 
 from bench import requests
 from bench.figures import Figure
+from bench.game import BATCH, BOARD, DEFINITION, match_results, pid_of
 from bench.load import Clients, Load
-from bench.match import BATCH, BOARD, DEFINITION, match_results
+from bench.usage import usage_of
 from bench.world import Scale
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
@@ -41,14 +41,14 @@ async def scale(folder: Path, size: Scale) -> list[Figure]:
                     idle[shards] = sum(map(memory_of, processes_of(agent)))
                     await _define(agent)
                     seconds = SECONDS * size.seconds
-                    load = match_results(size.population, 10 * number, seconds)
+                    load = match_results(size.population, 10 * number)
                     driven = await clients.drive(load.at(agent.port, seconds))
                     results[shards].append(driven.per_s * BATCH)
                     await until_included([agent], time.time_ns() // 1_000_000, BOARD)
                     if shards == 2:
                         for at, name in enumerate(costs):
                             seed = 10 * number + 1 + at
-                            load = match_results(size.population, seed, seconds, shard=1)
+                            load = match_results(size.population, seed, shard=1)
                             before = _spent(agent)
                             driven = await clients.drive(load.at(agent.port + 1 - at, seconds))
                             spent = _spent(agent) - before
@@ -116,11 +116,8 @@ def processes_of(agent: LocalAgent) -> list[int]:
 
 def _spent(agent: LocalAgent) -> float:
     """Seconds of processor time of all these processes, and of those that have ended."""
-    ticks = 0
-    for pid in processes_of(agent):
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += sum(map(int, fields[11:15]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+    usage = usage_of(pid_of(agent))
+    return usage.main_s + usage.children_s
 
 
 def memory_of(pid: int) -> int:

@@ -32,9 +32,11 @@ class Scale:
     rounds: int
     seconds: float
     population: int
+    compare_with: Path | None = None  # a checkout of another version
 
 
 FULL = Scale(rounds=5, seconds=2.0, population=1_000_000)
+DAILY = Scale(rounds=3, seconds=0.3, population=50_000)
 QUICK = Scale(rounds=3, seconds=0.7, population=100_000)
 
 

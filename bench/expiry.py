@@ -1,0 +1,142 @@
+"""Measures the steady state, in which keys and hourly windows expire as fast as they are written.
+
+The agent's manual clock runs fast, so that the one-hour key retention passes in seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
+from itertools import count
+from math import inf
+from pathlib import Path
+from statistics import fmean
+
+from agent.store.lock import DATABASE
+from bench import game, requests
+from bench.figures import Aim, Figure
+from bench.game import BATCH, MIB, Monitor, call, match_results, metric
+from bench.load import Clients, Driven
+from bench.requests import FastClock
+from bench.world import Scale
+from cluster.local_ring.agent import LocalAgent
+
+HOUR = {"name": "hour", "grace": "30m", "keep": "1s", "certify": False}
+DEFINITION = {**game.DEFINITION, "windows": [game.SEASON, {"name": "week"}, HOUR]}
+START_MS = 1_894_003_200_000  # a Monday morning, so the week does not end during the run
+CLOCK_LEAD_MS = 20 * 60_000  # of the agent's clock over the entries, in case setting it is delayed
+RETENTION_S = 3_600
+PERIOD = 12  # one retention period, in multiples of `Scale.seconds`
+WARM_UP_PERIODS, PERIODS = 2, 3
+PROBES_PER_S = 100
+MAINTENANCE_S_MAX = 300.0
+
+
+@dataclass(slots=True)
+class _Run:
+    """An agent on a fast clock, with the clients that load it."""
+
+    agent: LocalAgent
+    clients: Clients
+    players: int
+    clock: FastClock
+    seeds: count[int] = field(default_factory=count)
+    live_keys: list[float] = field(default_factory=list)
+
+    async def tick(self) -> None:
+        """Advance the agent's clock and sample its live keys, until cancelled."""
+        while True:
+            now_ms = self.clock.now_ms() + CLOCK_LEAD_MS
+            await call(f"{self.agent.url}/v1/clock", "POST", {"now": now_ms})
+            self.live_keys.append(await metric(self.agent, "tallyring_facts"))
+            await asyncio.sleep(0.5)
+
+    async def drive(self, seconds: float, size: int = BATCH, per_s: float = inf) -> Driven:
+        """Send at most `per_s` requests per second."""
+        load = match_results(self.players, next(self.seeds), size, clock=self.clock)
+        return await self.clients.drive(replace(load, per_s=per_s).at(self.agent.port, seconds))
+
+    async def until(self, name: str, finished: Callable[[], Awaitable[bool]]) -> Figure:
+        """Measure how long background work takes at full load."""
+        began, results = time.monotonic(), 0
+        while time.monotonic() - began <= MAINTENANCE_S_MAX:
+            results += (await self.drive(1.0)).requests * BATCH
+            if await finished():
+                break
+        seconds = time.monotonic() - began
+        note = f"{results / seconds:,.0f} results/s meanwhile"
+        return Figure(name, "s", (seconds,), Aim(MAINTENANCE_S_MAX, at_least=False), note=note)
+
+
+async def _start(stack: AsyncExitStack, folder: Path, scale: Scale, period_s: float) -> _Run:
+    clients = stack.enter_context(Clients(2))
+    settings = {"agent": {"clock": "manual"}}
+    ring = await game.start_ring(stack, folder, ("bench",), DEFINITION, settings)
+    await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS + CLOCK_LEAD_MS})
+    await game.populate(ring, "bench", scale.population, 0, START_MS)
+    clock = FastClock(START_MS, time.time(), RETENTION_S / period_s)
+    run = _Run(ring["bench"], clients, scale.population, clock)
+    stack.callback(asyncio.create_task(run.tick()).cancel)
+    return run
+
+
+async def expiry(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure sustained throughput and storage at full load, then latency at half load."""
+    period_s = PERIOD * scale.seconds
+    async with AsyncExitStack() as stack:
+        run = await _start(stack, folder, scale, period_s)
+        monitor = Monitor(run.agent)
+        stack.callback(asyncio.create_task(monitor.run()).cancel)
+        await run.drive(WARM_UP_PERIODS * period_s)
+        rates, keys, sizes = [], [], []
+        for _ in range(PERIODS):
+            run.live_keys.clear()
+            rates.append((await run.drive(period_s)).per_s * BATCH)
+            keys.append(fmean(run.live_keys))
+            sizes.append((run.agent.data_dir / DATABASE).stat().st_size / MIB)
+        for name, unit, values in (
+            (f"sustained results with expiry, {scale.population:,} players", "results/s", rates),
+            ("live keys with expiry", "keys", keys),
+            ("database size with expiry", "MiB", sizes),
+        ):
+            note = "by retention period: " + "; ".join(f"{value:,.0f}" for value in values)
+            yield Figure(name, unit, tuple(values), note=note)
+        yield Figure("rank lag after full load", "s", (await game.rank_lag_s(run.agent),))
+        flushes_before = monitor.flushes
+        background, probes = await asyncio.gather(
+            run.drive(1.5 * period_s, per_s=fmean(rates) / BATCH / 2),
+            run.drive(1.5 * period_s, 1, PROBES_PER_S),
+        )
+        yield Figure(
+            "p99 of a single write at half load, during flush and expiry",
+            "ms",
+            (probes.p99_ms,),
+            Aim(50, at_least=False),
+            note=f"median {probes.p50_ms:.1f} ms; {background.per_s * BATCH:,.0f} results/s and"
+            f" {monitor.flushes - flushes_before} flushes meanwhile",
+        )
+        yield monitor.memory("peak memory of the main process with expiry", max(keys))
+
+
+async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure an erasure and a recount at full load."""
+    async with AsyncExitStack() as stack:
+        run = await _start(stack, folder, scale, RETENTION_S)
+        erasure = f"{run.agent.url}/v1/members/{requests.member(scale.population - 1)}"
+        run.players -= 1
+
+        async def erased() -> bool:
+            return bool((await call(erasure))["complete"])
+
+        async def recounted() -> bool:
+            return await metric(run.agent, "tallyring_repair_recounts_total") > recounts
+
+        await run.drive(2 * scale.seconds)
+        await call(erasure, "DELETE")
+        yield await run.until("erasure at full load", erased)
+        recounts = await metric(run.agent, "tallyring_repair_recounts_total")
+        await call(f"{run.agent.url}/v1/audit", "POST", {})
+        yield await run.until("audit up to the end of its recount, at full load", recounted)

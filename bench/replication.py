@@ -1,0 +1,87 @@
+"""Measures what replicating keyed results costs a peer, and a ring of three active regions."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from pathlib import Path
+
+from bench import game
+from bench.figures import Aim, Figure
+from bench.game import BATCH, drain, match_results
+from bench.load import Clients
+from bench.requests import FastClock
+from bench.usage import usage_of
+from bench.world import Scale
+from cluster.local_ring.rank_servers import start_server
+
+THIS_TREE = Path(__file__).resolve().parent.parent
+PEER_RESULTS_PER_S = 2_000  # low enough for every released version to keep up
+PEER_TURN, REGIONS_TURN = 6, 15  # in multiples of `Scale.seconds`
+REGIONS = ("eu", "us", "ap")
+
+
+async def peer(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure the receiver's CPU time, from the HTTP request to its flush and projection."""
+    cost_s = await _receiver_cost_s(folder / "this", scale, THIS_TREE)
+    yield Figure("CPU per keyed result at the receiving peer", "µs", (cost_s * 1e6,))
+    if scale.compare_with is not None:
+        other_s = await _receiver_cost_s(folder / "other", scale, scale.compare_with)
+        name, other = "keyed results merged from a peer", scale.compare_with.name
+        yield Figure(name, "per CPU second", (1 / cost_s,), Aim(1), {other: (1 / other_s,)}, other)
+
+
+async def _receiver_cost_s(folder: Path, scale: Scale, tree: Path) -> float:
+    async with AsyncExitStack() as stack:
+        clients = stack.enter_context(Clients())
+        ring = await game.start_ring(stack, folder, ("writer",))
+        ring.use_redis("peer", (await start_server(stack, folder / "peer", "--save", "")).url)
+        receiver = await ring.add("peer", start=False)
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "agent", "--config", receiver.config),
+            cwd=tree,
+            stdout=stack.enter_context(receiver.log.open("wb")),
+            stderr=subprocess.STDOUT,
+        )
+        stack.push_async_callback(process.wait)
+        stack.callback(process.kill)
+        await game.call(f"{receiver.url}/readyz")
+        await drain(*ring.agents.values())
+        before = usage_of(process.pid)
+        load = replace(match_results(scale.population, 1), per_s=PEER_RESULTS_PER_S / BATCH)
+        driven = await clients.drive(load.at(ring["writer"].port, PEER_TURN * scale.seconds))
+        unflushed = set(game.segments_of(receiver))
+        await drain(*ring.agents.values())
+        unflushed |= {path for path in game.segments_of(receiver) if path.stat().st_size > 4096}
+        while unflushed.intersection(game.segments_of(receiver)):  # noqa: ASYNC110
+            await asyncio.sleep(game.POLL_S)
+        cost = usage_of(process.pid).per(driven.requests * BATCH, before)
+        return cost.main_s + cost.children_s
+
+
+async def regions(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Load three regions at once; one result in each batch is also sent to another region."""
+    async with AsyncExitStack() as stack:
+        clients = stack.enter_context(Clients(len(REGIONS)))
+        agents = [*(await game.start_ring(stack, folder, REGIONS)).agents.values()]
+        stopped = FastClock(time.time_ns() // 1_000_000, speed=0)  # a retry repeats its `at`
+        loads = [
+            match_results(
+                scale.population, seed, clock=stopped, retries=(seed + 1) % len(agents)
+            ).at(agent.port, REGIONS_TURN * scale.seconds)
+            for seed, agent in enumerate(agents)
+        ]
+        driven = await asyncio.gather(*map(clients.drive, loads))
+        lag_s = await drain(*agents)
+        seconds = max(each.seconds for each in driven) + lag_s
+        yield Figure(
+            "results with three regions on one machine and 1% retries",
+            "results/s",
+            (sum(each.requests for each in driven) * BATCH / seconds,),
+            note=f"from an empty board; includes {lag_s:.1f} s until all regions had all results",
+        )

@@ -1,0 +1,53 @@
+"""Measures and suspends the process trees that a benchmark has started."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+import psutil
+
+
+class Usage(NamedTuple):
+    """CPU time of a process and of its descendants, and the bytes that all of them wrote."""
+
+    main_s: float
+    children_s: float
+    written: float
+
+    def per(self, results: int, before: Usage) -> Usage:
+        """Return the increase since `before`, per result."""
+        return Usage(*((now - then) / results for now, then in zip(self, before, strict=True)))
+
+
+def usage_of(pid: int) -> Usage:
+    """Return what a process tree has used so far, including children that have exited."""
+    main, *children = _tree(pid)
+    times = main.cpu_times()
+    children_s, written = sum(times[2:4]), main.io_counters().write_bytes
+    for child in children:
+        with suppress(psutil.NoSuchProcess):
+            children_s += sum(child.cpu_times()[:4])
+            written += child.io_counters().write_bytes
+    return Usage(times.user + times.system, children_s, written)
+
+
+@contextmanager
+def suspended(*pids: int) -> Iterator[None]:
+    """Suspend process trees, so that their background work waits for their own next turn."""
+    processes = [process for pid in pids for process in _tree(pid)]
+    try:
+        for process in processes:
+            with suppress(psutil.NoSuchProcess):
+                process.suspend()
+        yield
+    finally:
+        for process in processes:
+            with suppress(psutil.NoSuchProcess):
+                process.resume()
+
+
+def _tree(pid: int) -> list[psutil.Process]:
+    root = psutil.Process(pid)
+    return [root, *root.children(recursive=True)]
