@@ -275,13 +275,17 @@ class LocalRing:
             except TimeoutError:
                 raise RingError(f"not every agent knew the boards after {READY_S:.0f} s") from None
 
-    def cut_off(self, name: str) -> None:
-        """Cut all links of one agent, in both directions; its clients and Redis stay connected."""
-        source = self.agents[name].source
-        for other in self.agents.values():
-            assert other.proxies, "a ring without links can't be cut"
-            for proxy in other.proxies:
-                proxy.cut(None if other.name == name or not source else [source])
+    def cut_off(self, *names: str) -> None:
+        """Partition these agents from all others; their clients and Redis stay connected."""
+        inside = [self.agents[name].source for name in names]
+        outside = [agent.source for agent in self.agents.values() if agent.name not in names]
+        for agent in self.agents.values():
+            assert agent.proxies, "a ring without links can't be cut"
+            for proxy in agent.proxies:
+                if not agent.source or names == (agent.name,):
+                    proxy.cut()  # also from agents that are added later
+                else:
+                    proxy.cut(outside if agent.name in names else inside)
 
     def heal(self) -> None:
         """Heal all links."""
