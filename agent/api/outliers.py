@@ -12,7 +12,6 @@ from agent.api.waiting import placed_after
 from agent.ranks.outliers import MEMBERS_MIN, Fence, read_outliers
 from agent.ranks.reads import Ranked
 from agent.region.consistency import freshness_of
-from agent.region.merged_ranks import MergedRanks
 from agent.region.overload import Reads
 
 RULE = "tukey far out"
@@ -69,11 +68,7 @@ async def list_outliers(call: Call) -> OutliersAnswer:
     services.overload.check(Reads.RANKS)
     placed = await placed_after(call, call.path("board"), query["window"])
     low = placed.definition.low
-    ranks, offset, limit = services.ranks, query["offset"], query["limit"]
-    if isinstance(ranks, MergedRanks):
-        outliers = await ranks.outliers(placed, offset, limit)
-    else:
-        outliers = await read_outliers(ranks, placed, offset, limit)
+    outliers = await read_outliers(services.ranks, placed, query["offset"], query["limit"])
     fresh = freshness_of(outliers.as_of, services.now_ms())
     fresh.require(query["max_lag_ms"])
     return OutliersAnswer(

@@ -53,6 +53,13 @@ EXACT = Query(
     "`false` allows an estimated rank far down a sharded board; `true` forbids it. By default,"
     " ranks are estimated only during overload.",
 )
+DETAILS = Query(
+    "details",
+    "boolean",
+    "`false` reads only Redis, which is faster, especially with shards: `data` is null, and"
+    " `reached_at` has the resolution used for ties (null with ties `shared` or `member`).",
+    True,
+)
 NEIGHBORS = Query(
     "neighbors", "integer", "Number of neighbors to return on each side.", 0, 0, NEIGHBORS_MAX
 )
@@ -174,7 +181,7 @@ async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnsw
     "GET",
     "/v1/boards/{board}/entries/{member}",
     "read",
-    query=(WINDOW, NEIGHBORS, PREVIOUS, EXACT, AFTER, MAX_LAG),
+    query=(WINDOW, NEIGHBORS, PREVIOUS, EXACT, DETAILS, AFTER, MAX_LAG),
     codes=(*RANK_CODES, "not_ranked"),
 )
 async def show_member(call: Call) -> MemberAnswer:
@@ -193,6 +200,7 @@ async def show_member(call: Call) -> MemberAnswer:
         query["neighbors"],
         previous=query["previous"],
         exact=exact,
+        details=query["details"],
     )
     Freshness(answer.as_of, answer.max_lag_ms).require(query["max_lag_ms"])
     return answer
@@ -206,6 +214,7 @@ async def member_answer(
     *,
     previous: bool,
     exact: bool = True,
+    details: bool = True,
 ) -> MemberAnswer:
     """A member's rank, if wanted with that in the window before; or NotRanked."""
     ranks = services.ranks
@@ -218,7 +227,7 @@ async def member_answer(
         error = _not_ranked(services, placed, member, view.total)
         error.previous = before
         raise error
-    around = await completed(services, placed, view.entries)
+    around = await completed(services, placed, view.entries, details=details)
     own = around[view.entries.index(view.member)]
     others = [entry for entry in around if entry is not own]
     answer = _answer(placed, own, view.total, others, services.freshness.shown(view.as_of))
@@ -315,14 +324,14 @@ def _not_ranked(services: Services, placed: BoardWindow, member: str, total: int
 
 
 async def completed(
-    services: Services, placed: BoardWindow, shown: Sequence[Ranked]
+    services: Services, placed: BoardWindow, shown: Sequence[Ranked], *, details: bool = True
 ) -> list[RankedEntry]:
     """Add exact times and data from SQLite to entries from Redis."""
     if not shown:
         return []
     rounds = placed.board.scoring.rounded
     standings: Sequence[Standing | None] = [None] * len(shown)
-    if not placed.computed:
+    if not placed.computed and (details or any(row.clamped for row in shown)):
         standings = await services.standings.of(placed, shown)
     return [_entry(ranked, own, rounds) for ranked, own in zip(shown, standings, strict=True)]
 

@@ -28,6 +28,7 @@ from agent.api import (
     results,
     ring,
     ring_changes,
+    score_rank,
     shard_answers,
     windows,
 )
@@ -39,6 +40,7 @@ RESOURCES = (
     counters,
     entries,
     ranks,
+    score_rank,
     bulk_reads,
     boards,
     windows,

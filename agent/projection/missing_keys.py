@@ -13,6 +13,7 @@ from agent.projection.expected import read_members
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
+from agent.ranks.keys import POPULATED
 from agent.store.snapshot import SqliteSnapshot
 
 CHECKED_MAX = 32  # checked at a time: one round trip of a millisecond
@@ -32,7 +33,8 @@ class MissingKeys:
     async def lost(self) -> list[MaterialisedWindow]:
         """The complete windows that lost a key, among the next ones.
 
-        A missing set is first only suspected: its members may not be projected yet. It is lost if
+        The meta says whether the set should exist, unless an older agent wrote it. Otherwise,
+        a missing set is first only suspected: its members may not be projected yet. It is lost if
         it is still missing when the watermark has passed these members, unless members were removed
         meanwhile: a ban may have left the set empty.
         """
@@ -41,12 +43,17 @@ class MissingKeys:
             return []
         keys = [key for window in windows for key in (window.key, window.meta)]
         existing = await self._writer.client.existing(keys)
+        setless = [
+            meta for meta, has_set in zip(keys[1::2], existing[::2], strict=True) if not has_set
+        ]
+        metas = dict(zip(setless, await self._writer.client.hashes(setless), strict=True))
         lost: list[MaterialisedWindow] = []
         asked: list[MaterialisedWindow] = []
         for window, has_set, has_meta in zip(windows, existing[::2], existing[1::2], strict=True):
             due_lsn = self._suspects.pop(window.id, None)
             passed = due_lsn is not None and due_lsn <= self._writer.watermark.lsn
-            if not has_meta or (not has_set and passed and not window.shrank):
+            vanished = not has_set and metas[window.meta].get(POPULATED.encode()) == b"1"
+            if not has_meta or vanished or (not has_set and passed and not window.shrank):
                 lost.append(window)
             elif not has_set and not window.placed.computed:
                 window.shrank = False

@@ -1,15 +1,16 @@
 -- One conditional change: all of it happens, or nothing does.
 --
 -- KEYS[1..g]  guards: hashes that must hold what the caller expects
--- ARGV[1]     g, then for each guard its six fields in order; '' for an absent one
+-- then        s pairs of a sorted set and its meta, of which either changes
+-- ARGV        g, s, then for each guard its six fields in order; '' for an absent one
 -- then steps  command, number of its keys (1 or 2), number of its arguments, the arguments;
---             their keys are the KEYS after the guards, in order
+--             their keys are the KEYS that follow, in order
 -- The step `ZADD set` has one argument: all scores and members, packed, which is cheaper to send.
 -- The step `DROP set key` with the argument `member` unlinks the key if the member is not in the set.
 -- The step `RENAME source target` does nothing without a source, whose last member may be removed.
 -- Returns 1, or 0 where a guard does not hold.
 local guards = tonumber(ARGV[1])
-local at = 2
+local at = 3
 for g = 1, guards do
   local found = redis.call('HMGET', KEYS[g], 'ring', 'region', 'agent', 'log', 'lsn', 'batch')
   for f = 1, 6 do
@@ -19,7 +20,15 @@ for g = 1, guards do
     at = at + 1
   end
 end
-local key = guards + 1
+local key = guards + 2 * tonumber(ARGV[2]) + 1
+local last_set = key - 2
+-- Redis has no empty sets, so the meta records whether a set should exist. Writing to a lost set
+-- would recreate only part of it; its meta is deleted, which fails reads until it is rebuilt.
+local lost = {}
+for k = guards + 1, last_set, 2 do
+  lost[KEYS[k]] = redis.call('EXISTS', KEYS[k]) == 0
+    and redis.pcall('HMGET', KEYS[k + 1], 'populated')[1] == '1'
+end
 local last = #ARGV
 while at <= last do
   local command, keys, arguments = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
@@ -39,8 +48,20 @@ while at <= last do
     redis.call(command, KEYS[key], unpack(cmsgpack.unpack(ARGV[first])))
     key = key + 1
   else
+    if command == 'UNLINK' then
+      lost[KEYS[key]] = false
+    end
     redis.call(command, KEYS[key], unpack(ARGV, first, at - 1))
     key = key + 1
+  end
+end
+for k = guards + 1, last_set, 2 do
+  local meta = redis.pcall('HMGET', KEYS[k + 1], 'b', 'populated')
+  local populated = tostring(redis.call('EXISTS', KEYS[k]))
+  if lost[KEYS[k]] then
+    redis.call('UNLINK', KEYS[k + 1])
+  elseif meta[1] and meta[2] ~= populated then
+    redis.call('HSET', KEYS[k + 1], 'populated', populated)
   end
 end
 return 1

@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from redis.asyncio import BlockingConnectionPool, Redis
@@ -142,6 +143,12 @@ class RankClient:
             settings = pool.connection_kwargs
             pool.finder = Finder(servers, TAGS[shard], settings, replica=replica)
         self._redis: Redis = Redis.from_pool(pool)
+        self._finder = pool.finder
+        self.is_cluster = servers.kind == "cluster"
+        self._siblings: dict[int, RankClient] = {}  # each follows one shard around a cluster
+        self._new_sibling = partial(
+            RankClient, url, timeout_s, connections_max, self.renewal, replica=replica
+        )
 
     async def command(self, *parts: str | bytes | int) -> Any:
         """Send one command; the answer has bytes, integers and lists of them."""
@@ -164,19 +171,33 @@ class RankClient:
 
     async def hashes(self, keys: Sequence[str]) -> list[dict[bytes, bytes]]:
         """Whole hashes; empty ones for missing keys."""
-        return await self._each("HGETALL", keys)
+        return await self.pipeline([("HGETALL", key) for key in keys])
 
     async def existing(self, keys: Sequence[str]) -> list[bool]:
         """Whether each key exists."""
-        return [bool(answer) for answer in await self._each("EXISTS", keys)]
+        return [bool(answer) for answer in await self.pipeline([("EXISTS", key) for key in keys])]
 
-    async def _each(self, command: str, keys: Sequence[str]) -> list[Any]:
-        """The answers to one command for many keys, in a round trip for each PIPELINE_MAX."""
+    async def by_node(self, shards: Sequence[int]) -> list[tuple[RankClient, list[int]]]:
+        """Group shards by the server that stores them, each group with a client for it."""
+        if self._finder is None or not self.is_cluster:
+            return [(self, list(shards))]
+        tags = [TAGS[shard] for shard in shards]
+        nodes = await self._limited(self._finder.primaries(tags, self.renewal.since_s))
+        groups: dict[object, list[int]] = {}
+        for shard, node in zip(shards, nodes, strict=True):
+            groups.setdefault(node, []).append(shard)
+        for first, *_ in groups.values():
+            if first not in self._siblings:
+                self._siblings[first] = self._new_sibling(shard=first)
+        return [(self._siblings[group[0]], group) for group in groups.values()]
+
+    async def pipeline(self, commands: Sequence[Sequence[str | bytes | int]]) -> list[Any]:
+        """Send commands with one round trip per PIPELINE_MAX."""
         answers: list[Any] = []
-        for start in range(0, len(keys), PIPELINE_MAX):
+        for start in range(0, len(commands), PIPELINE_MAX):
             async with self._redis.pipeline(transaction=False) as pipeline:
-                for key in keys[start : start + PIPELINE_MAX]:
-                    pipeline.execute_command(command, key)
+                for command in commands[start : start + PIPELINE_MAX]:
+                    pipeline.execute_command(*command)
                 answers += await self._limited(pipeline.execute())
         return answers
 
@@ -203,6 +224,8 @@ class RankClient:
     async def close(self) -> None:
         """Close the connections."""
         await self._redis.aclose()
+        for sibling in self._siblings.values():
+            await sibling.close()
 
 
 _CLUSTER = "this server is a cluster node; use redis+cluster:// in redis.url"

@@ -1,62 +1,96 @@
-"""Histograms of scores: with shards, ranks beyond the first thousands are estimated. Pure.
+"""Rank estimates with a known error bound, from samples of each shard's sorted set.
 
-A histogram knows who stands at some 930 positions, each 1.75 % further down than the one before. So
-the place of any score is known to less than that, and with interpolation to much less.
+The two samples around a score bound its position in that shard, whatever the distribution. Their
+sums bound the rank, and the midpoint is used only if it is close enough to both bounds.
+
+Samples age. The member's live position in its own shard and the live size of the window reveal
+most changes since they were taken; the read then falls back to an exact rank.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from math import log
+from functools import cache
+from itertools import accumulate
 from typing import NamedTuple
 
 EXACT_RANKS = 10_000  # ranks up to here are never estimated
-_STEP, _FURTHEST = 1.0175, 100_000_000
-POSITIONS = tuple(int(10 * _STEP**number) for number in range(int(log(_FURTHEST / 10, _STEP)) + 1))
+STEP = 1.005  # between sampled positions
+ERROR_MAX = 0.008  # leaves part of the promised 1% for changes that the checks cannot see
+POSITION_MAX = 100_000_000
 
 
-class Histogram(NamedTuple):
-    """The scores at POSITIONS of one shard's window, as long as there are members.
+@cache
+def sample_positions(shards: int) -> Sequence[int]:
+    """The zero-based positions to sample in each shard."""
+    positions = [EXACT_RANKS * 3 // (4 * shards)]
+    while positions[-1] < POSITION_MAX:
+        positions.append(int(positions[-1] * STEP) + 1)
+    return positions
 
-    keys: what the scores sort by, best first: the composite, negative on high boards.
-    total: how many members there are.
-    """
+
+class Sample(NamedTuple):
+    """A shard's size and its sort keys at `sample_positions`. A lower key is better."""
 
     keys: Sequence[int]
-    total: int
+    size: int
 
-    def better(self, key: int, *, shared: bool) -> float | None:
-        """How many members stand before one with this score: about.
 
-        None where many have it, and stand in the order of their names.
+class _Bounds(NamedTuple):
+    """Between `least[i]` and `most[i]` rows precede a row that follows exactly `i` of `keys`."""
+
+    keys: Sequence[int]
+    least: Sequence[int]
+    most: Sequence[int]
+
+    def ahead_of(self, key: int, *, shared: bool) -> tuple[int, int]:
+        index = bisect_left(self.keys, key)
+        return self.least[index], self.most[index if shared else bisect_right(self.keys, key)]
+
+
+class Histogram:
+    """The samples of all shards, merged so that an estimate costs the same for any shard count."""
+
+    def __init__(self, samples: Sequence[Sample], *, shared: bool) -> None:
+        self._shared = shared
+        self._total = sum(sample.size for sample in samples)
+        self._shards = []
+        for keys, size in samples:
+            positions = sample_positions(len(samples))[: len(keys)]
+            least = [0, *(position + 1 for position in positions)]
+            self._shards.append(_Bounds(keys, least, [*positions, size]))
+        steps = sorted(
+            (key, each.least[i + 1] - each.least[i], each.most[i + 1] - each.most[i])
+            for each in self._shards
+            for i, key in enumerate(each.keys)
+        )
+        unsampled = sum(each.most[0] for each in self._shards)
+        self._merged = _Bounds(
+            [step[0] for step in steps],
+            list(accumulate((step[1] for step in steps), initial=0)),
+            list(accumulate((step[2] for step in steps), initial=unsampled)),
+        )
+
+    def estimate(self, key: int, shard: int, local_rank: int, total: int) -> int | None:
+        """Estimate a member's rank; None if it must be read exactly.
+
+        Args:
+            local_rank: the member's current rank within its own shard.
+            total: the current size of the window.
         """
-        first, last = bisect_left(self.keys, key), bisect_right(self.keys, key)
-        if first < last:
-            if last - first > 1 and not shared:
-                return None
-            return self._between(first, 0.5 if shared else 1.0)
-        part = 0.5
-        if 0 < first < len(self.keys):
-            better, worse = self.keys[first - 1], self.keys[first]
-            part = (key - better) / (worse - better)
-        return self._between(first, part)
-
-    def _between(self, at: int, part: float) -> float:
-        """A position between that of one bound and that of the next one."""
-        before = POSITIONS[at - 1] if at else 0
-        after = POSITIONS[at] if at < len(self.keys) else self.total
-        return before + part * (after - before)
-
-
-def estimated_rank(key: int, rank: int, others: Sequence[Histogram], *, shared: bool) -> int | None:
-    """The rank of a member over all shards; None where it can't be estimated.
-
-    Args:
-        rank: in its own shard, exactly.
-        others: of the other shards.
-        shared: whether equal scores share a rank.
-    """
-    better = [other.better(key, shared=shared) for other in others]
-    known = [each for each in better if each is not None]
-    return round(rank + sum(known)) if len(known) == len(better) else None
+        home, shared = self._shards[shard], self._shared
+        start, end = bisect_left(home.keys, key), bisect_right(home.keys, key)
+        if not start or not home.least[start] <= local_rank - 1 <= home.most[start]:
+            return None
+        if shared and end - start > 1:
+            least, most = self._merged.ahead_of(key, shared=True)
+        else:
+            # Movement between two samples of the home shard goes unnoticed, so allow for it.
+            least, most = self._merged.ahead_of(home.keys[start - 1], shared=shared)[0], self._total
+            if start < len(home.keys):
+                most = self._merged.ahead_of(home.keys[start], shared=shared)[1]
+        error = (most - least + 1) // 2 + abs(total - self._total)
+        if least < EXACT_RANKS or error > ERROR_MAX * least:
+            return None
+        return min(total, (least + most) // 2 + 1)

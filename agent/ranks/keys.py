@@ -52,6 +52,9 @@ TENURE = "tenure"
 NO_TENURE = "-"
 # Also in the meta of a computed window: what it includes, while that is less than the watermark.
 AS_OF = "as_of"
+# Also in a meta: "1" if the sorted set should exist, else "0". Older agents do not write it.
+POPULATED = "populated"
+META_SUFFIX = ":meta"
 
 Guard: TypeAlias = tuple[str, str, str, str, str, str]
 """The expected values of GUARD_FIELDS in a hash; a missing field is an empty string."""
@@ -85,7 +88,7 @@ class Keys:
 
     def meta(self, board: str, window: str) -> str:
         """The hash that says how to decode a board's window."""
-        return f"{self.board(board, window)}:meta"
+        return self.board(board, window) + META_SUFFIX
 
     def filling(self, board: str, window: str, nonce: str) -> str:
         """The sorted set in which a board's window is being filled."""
@@ -104,8 +107,8 @@ class Keys:
         name = key.decode(errors="backslashreplace").removeprefix(self._prefix)
         board, _, window = name.partition(":")
         windows = [window]
-        if window.endswith(":meta"):
-            windows.append(window.removesuffix(":meta"))
+        if window.endswith(META_SUFFIX):
+            windows.append(window.removesuffix(META_SUFFIX))
         if ":new:" in window:
             windows.append(window.rpartition(":new:")[0])
         return [(board, id_) for id_ in windows]

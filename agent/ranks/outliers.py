@@ -2,20 +2,18 @@
 
 The rule is Tukey's fence for values that are *far out*: three times the spread of the middle half,
 beyond its better end (Exploratory Data Analysis, 1977). It uses only the window's own scores, and
-flags at most a quarter of a board. outliers.lua has the arithmetic.
+flags at most a quarter of a board.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow
-from agent.ranks.reads import Ranked, Ranks, ranked
-from agent.ranks.scripts import Script
+from agent.ranks.reads import Ranked, Ranks
 
-OUTLIERS = Script("outliers.lua")
 MEMBERS_MIN = 20  # with fewer, quartiles say little
 SPREADS = 3
 
@@ -48,17 +46,34 @@ class Outliers:
 
 async def read_outliers(ranks: Ranks, placed: BoardWindow, offset: int, limit: int) -> Outliers:
     """At most `limit` of the flagged members after the best `offset`."""
-    look = await ranks.look(OUTLIERS, placed, (MEMBERS_MIN, SPREADS, offset, limit))
-    total, *rest = look.rest or (0,)
-    if not rest:
-        return Outliers((), total, 0, None, look.as_of)
-    numbers, flagged, first, better, flat = rest
-    entries = ranked(look, first, better, flat)
-    fence = fence_of(*numbers, low=look.encoding.low)
-    return Outliers(entries, total, flagged, fence, look.as_of)
+    head, low = await ranks.page(placed, 0, 0), placed.encoding.low
+    if head.total < MEMBERS_MIN:
+        return Outliers((), head.total, 0, None, head.as_of)
+    places = [-(-quarter * head.total // 4) for quarter in (1, 2, 3)]  # from the lowest score
+    if not low:
+        places = [head.total + 1 - place for place in places]
+    fence = fence_of(*sorted(await _scores_at(ranks, placed, places)), low=low)
+    (beyond,) = await ranks.count_better(placed, [fence.fence])
+    count = min(limit, beyond.first - offset)
+    rows = (await ranks.page(placed, offset, count)).entries if count > 0 else ()
+    sign = -1 if low else 1  # scores may have changed between the reads
+    entries = tuple(row for row in rows if sign * row.score > sign * fence.fence)
+    return Outliers(entries, head.total, beyond.first, fence, head.as_of)
+
+
+async def _scores_at(ranks: Ranks, placed: BoardWindow, places: Sequence[int]) -> list[int]:
+    """Bisect for the worst scores that fewer than `place` members beat."""
+    limit, worse = placed.encoding.score_limit, 1 if placed.encoding.low else -1
+    scores = [-worse * limit] * len(places)
+    for bit in range(limit.bit_length(), -1, -1):
+        probes = [score + worse * 2**bit for score in scores]
+        for index, view in enumerate(await ranks.count_better(placed, probes)):
+            if view.first < places[index]:
+                scores[index] = probes[index]
+    return scores
 
 
 def fence_of(q1: int, median: int, q3: int, *, low: bool) -> Fence:
-    """The fence of a window by its quartiles, as outliers.lua has it; exact in every size."""
+    """The fence of a window by its quartiles."""
     spread = q3 - q1 or max(1, -(-abs(median) // 10))
     return Fence(q1, median, q3, spread, q1 - SPREADS * spread if low else q3 + SPREADS * spread)

@@ -121,6 +121,7 @@ class Finder:
             self._settings |= {"username": None, "password": servers.sentinel_password}
         self._found: Sequence[Address] = ()
         self._found_s = 0.0
+        self._owners: dict[range, list[Address]] = {}  # of a cluster's slots
 
     @property
     def reads_in_cluster(self) -> bool:
@@ -138,6 +139,15 @@ class Finder:
             self._found_s = time.monotonic()
         primary, *replicas = self._found
         return random.choice(replicas) if replicas and self._replica else primary  # noqa: S311
+
+    async def primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None]:
+        """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
+        if self._found_s <= since_s or not self._owners:
+            await self.find(since_s)
+        return [
+            next((nodes[0] for slots, nodes in self._owners.items() if slot in slots), None)
+            for slot in (crc_hqx(tag.encode(), 0) % SLOTS for tag in tags)
+        ]
 
     async def _find(self) -> Sequence[Address]:
         """The primary, then its replicas, from the first known server that reports them.
@@ -194,6 +204,7 @@ class Finder:
                 for first, last, *nodes in await ask("CLUSTER", "SLOTS")
             }
             if owners:
+                self._owners = owners
                 self._discovered = [node for nodes in owners.values() for node in nodes]
             return next((nodes for slots, nodes in owners.items() if self._slot in slots), [])
         if self._kind == "sentinel":

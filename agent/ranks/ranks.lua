@@ -1,34 +1,39 @@
--- Pages and members of one window, with its watermark and meta, read atomically.
+-- Reads one window from one or more shards atomically, with each shard's watermark and meta.
 --
--- KEYS  watermark, sorted set, meta
--- ARGV  for each part four: what, two arguments, how many
---         'page'    how many to leave out from the best, '',      how many
---         'member'  a member, '',                                 how many on each side of it
---         'after'   a composite score, a member (of a row),       how many behind that row
---         'before'  the same,                                     how many before that row
--- Returns {watermark fields, meta fields, size, parts}; only the first two where either is missing.
--- A part is {position of its first entry, how many are strictly better than that one (ties `shared`
--- only), members and scores in turn}; the position is -1 where the member is missing. A row is found
--- by its composite and its name, so it may have moved or disappeared meanwhile.
-local wm = redis.call('HMGET', KEYS[1], 'ring', 'region', 'agent', 'log', 'lsn', 'as_of',
-  'lease_until_ms')
-local meta = redis.call('HMGET', KEYS[3], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order', 'generation', 'shape',
-  'window', 'start_ms', 'end_ms', 'as_of')
-if not wm[1] or not meta[1] then
-  return {wm, meta}
-end
-local set, low, shared = KEYS[2], meta[5] == 'low', meta[2] == 'shared'
-local size = redis.call('ZCARD', set)
-
-local function better_than(score)
-  if low then
-    return redis.call('ZCOUNT', set, '-inf', '(' .. score)
+-- KEYS     watermark, sorted set and meta of each shard
+-- ARGV[1]  msgpack: {shard numbers, the window's declared b, steps}; see Step in sorted_sets.py
+-- Returns  msgpack: {{watermark fields, meta fields, size} per shard, {parts} per step}
+--
+-- A step's parts from separate calls can be concatenated, which is how a cluster is read.
+local call = redis.call
+local shards, declared_b, steps = unpack(cmsgpack.unpack(ARGV[1]))
+local heads, sets, by_shard = {}, {}, {}
+local low, ties
+for i, shard in ipairs(shards) do
+  local watermark = call('HMGET', KEYS[3 * i - 2], 'ring', 'region', 'agent', 'log', 'lsn', 'as_of',
+    'lease_until_ms')
+  local meta = call('HMGET', KEYS[3 * i], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order', 'generation',
+    'shape', 'window', 'start_ms', 'end_ms', 'as_of', 'populated')
+  local set = {shard = shard, key = KEYS[3 * i - 1], b = tonumber(meta[1]), size = 0}
+  if watermark[1] and set.b then
+    set.size = call('ZCARD', set.key)
+    sets[#sets + 1], by_shard[shard] = set, set
+    low, ties = meta[5] == 'low', meta[2]
   end
-  return redis.call('ZCOUNT', set, '(' .. score, '+inf')
+  heads[i] = {watermark, meta, set.size}
+end
+local shared = ties == 'shared'
+local RANGE, RANK = low and 'ZRANGE' or 'ZREVRANGE', low and 'ZRANK' or 'ZREVRANK'
+
+local function count_better(set, composite)
+  if low then
+    return call('ZCOUNT', set.key, '-inf', '(' .. composite)
+  end
+  return call('ZCOUNT', set.key, '(' .. composite, '+inf')
 end
 
--- Whether a name stands before another one of the same score: by bytes, whatever the locale.
-local function stands_before(a, b)
+-- Compares the names of tied members by bytes; Lua's own operator depends on the locale.
+local function precedes(a, b)
   for i = 1, math.min(#a, #b) do
     local x, y = string.byte(a, i), string.byte(b, i)
     if x ~= y then
@@ -38,57 +43,91 @@ local function stands_before(a, b)
   return #a ~= #b and (#a < #b) == low
 end
 
--- How many stand before a row, and whether the row itself is there.
-local function place_of(score, member)
-  local from = better_than(score)
-  local to = from + redis.call('ZCOUNT', set, score, score)
+-- The number of rows before one that need not be in this set.
+local function count_before(set, composite, member)
+  local from = count_better(set, composite)
+  local to = from + call('ZCOUNT', set.key, composite, composite)
   while from < to do
     local middle = math.floor((from + to) / 2)
-    local name = redis.call(low and 'ZRANGE' or 'ZREVRANGE', set, middle, middle)[1]
-    if stands_before(name, member) then
+    local index = string.format('%d', middle)
+    if precedes(call(RANGE, set.key, index, index)[1], member) then
       from = middle + 1
-    elseif name == member then
-      return middle, true
     else
       to = middle
     end
   end
-  return from, false
+  return from
 end
 
-local parts = {}
-for at = 1, #ARGV, 4 do
-  local what, one, other, many = ARGV[at], ARGV[at + 1], ARGV[at + 2], tonumber(ARGV[at + 3])
-  local first, last = 0, -1
-  if what == 'page' then
-    first = tonumber(one)
-    last = first + many - 1
-  elseif what == 'member' then
-    local place = redis.call(low and 'ZRANK' or 'ZREVRANK', set, one)
-    if place then
-      first = math.max(0, place - many)
-      last = place + many
-    else
-      first = -1
+-- Mirrors ScoreEncoding.recode: shards widen their sets independently.
+local function recode(score, tie, from_b, to_b)
+  if (ties == 'last') == low then
+    tie = tie + (2 ^ to_b - 2 ^ from_b)
+  end
+  return string.format('%.0f', score * 2 ^ to_b + math.max(0, math.min(tie, 2 ^ to_b - 1)))
+end
+
+local function slice(set, first, last)
+  local rows = last >= first and call(RANGE, set.key, first, last, 'WITHSCORES') or {}
+  return {set.shard, first, shared and rows[1] and count_better(set, rows[2]) or 0, rows}
+end
+
+-- Counts or reads around an anchor row. If the step has no score, the row is the member's own;
+-- otherwise its home shard has already been read and is skipped.
+local function anchored(kind, home, member, above, below, score, tie)
+  local b, stored = declared_b, false
+  if not score then
+    stored = home and call('ZSCORE', home.key, member)
+    if not stored then
+      return {}
+    end
+    b = home.b
+    score, tie = math.floor(stored / 2 ^ b), stored % 2 ^ b
+  end
+  local parts, ahead = {}, 0
+  local composite, composite_b = stored, stored and b
+  for _, set in ipairs(kind == 'local_rank' and {home} or sets) do
+    if stored or set ~= home then
+      if set.b ~= composite_b then
+        composite, composite_b = recode(score, tie, b, set.b), set.b
+      end
+      local count
+      if kind == 'better' or (shared and kind ~= 'around') then
+        count = count_better(set, composite)
+      elseif set == home then
+        count = call(RANK, set.key, member)
+      else
+        count = count_before(set, composite, member)
+      end
+      ahead = ahead + count
+      if kind == 'around' then
+        -- The extra row above tells merge.py whether a tie extends beyond the slice.
+        parts[#parts + 1] = slice(set, math.max(0, count - above - 1), count + below)
+      end
+    end
+  end
+  return {{stored, ahead, parts}}
+end
+
+local results = {}
+for i, step in ipairs(steps) do
+  local kind, home, subject, parts = step[1], by_shard[step[2]], step[3], {}
+  if kind == 'range' then
+    for k, set in ipairs(sets) do
+      parts[k] = slice(set, step[4], step[4] + step[5] - 1)
+    end
+  elseif kind == 'scores' then
+    parts = home and call('ZMSCORE', home.key, unpack(subject)) or {}
+  elseif kind == 'sample' then
+    for k, position in ipairs(home and subject or {}) do
+      if position >= home.size then
+        break
+      end
+      parts[k] = call(RANGE, home.key, position, position, 'WITHSCORES')[2]
     end
   else
-    local place, there = place_of(one, other)
-    if what == 'after' then
-      first = there and place + 1 or place
-      last = first + many - 1
-    else
-      first = math.max(0, place - many)
-      last = place - 1
-    end
+    parts = anchored(kind, home, subject, step[4], step[5], step[6], step[7])
   end
-  local entries = {}
-  if first >= 0 and last >= first then
-    entries = redis.call(low and 'ZRANGE' or 'ZREVRANGE', set, first, last, 'WITHSCORES')
-  end
-  local better = 0
-  if shared and #entries > 0 then
-    better = better_than(entries[2])
-  end
-  parts[#parts + 1] = {first, better, entries}
+  results[i] = parts
 end
-return {wm, meta, size, parts}
+return cmsgpack.pack({heads, results})

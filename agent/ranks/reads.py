@@ -1,42 +1,33 @@
-"""Rank reads: pages and members of a window, with the `as_of` of the same moment.
+"""Rank reads over all shards: pages and members of a window, with the `as_of` of the same moment.
 
-Each read is one script call, and concurrent reads of one window share one (coalesce.py). Scores are
-decoded with the window's meta in Redis, from the numbers that made the order, so a page never
-contradicts itself. Where Redis does not have the window as it is defined now, the read is refused.
-It is never answered from anywhere else.
+Concurrent reads of one window share a script call. Scores are decoded from the numbers that made
+the order, so a page never contradicts itself. If Redis lacks any shard of the window as it is
+defined now, the read fails.
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, TypeAlias
-
-from redis.exceptions import RedisError
+from collections.abc import Awaitable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
-from agent.boards.windows.series import Window
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import (
-    AS_OF,
-    META_FIELDS,
-    Watermark,
-    as_of_in,
-    encoding_in,
-    fits,
+    least_as_of,
 )
-from agent.ranks.scripts import AMONG, RANKS, Argument, Script
+from agent.ranks.merge import Merged, Slice
+from agent.ranks.sorted_sets import NO_SHARD, Projection, Reading, SortedSets, Step
+from agent.shards import shard_of
 from agent.store.readers import Readers
 
 QUERIES_MAX = 256  # in one call, during which Redis serves no other client
-TRIES_MAX = 2  # of one read; the second one uses a new connection
-REPLICA_LAG_MS = 5_000  # behind what is known of the primary: then the primary is asked
+ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
+SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
 AMONG_MAX = 5_000  # members of one call; Lua's `unpack` takes 8,000
 
 
@@ -77,21 +68,6 @@ class View(NamedTuple):
     exact: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class Look:
-    """The answer of a script about a window; `lsn` and `as_of` as in `View`.
-
-    encoding: decodes the scores of the set. declared: the window's own encoding.
-    rest: the answer after watermark and meta; empty for an empty window.
-    """
-
-    lsn: int
-    as_of: Mapping[str, int | None]
-    encoding: ScoreEncoding
-    declared: ScoreEncoding
-    rest: Sequence[Any]
-
-
 class Cursor(NamedTuple):
     """A row of a window, wherever it is by then, and the direction to read in from there."""
 
@@ -101,63 +77,25 @@ class Cursor(NamedTuple):
 
 
 class Query(NamedTuple):
-    """One question about a window: four arguments of ranks.lua."""
+    """One read of a window; shards exchange it in this form. By `what`:
+
+    page: `many` rows from the offset `one`.
+    before, after: `many` rows next to the composite `one` and the member `other`.
+    member: the member `one`, with `many` neighbors on each side.
+    rank, local_rank: the member `one` alone, ranked in the region or within its own shard.
+    """
 
     what: str
     one: bytes | int
     other: bytes
     many: int
 
-    @property
-    def has_composite(self) -> bool:
-        """Whether `one` is a composite."""
-        return self.what in ("before", "after")
 
-    def recoded(self, look: Look) -> Query:
-        """The same query in the encoding of the set that was read."""
-        if not self.has_composite:
-            return self
-        return self._replace(one=look.encoding.recode(int(self.one), look.declared))
-
-
-class Projection(Protocol):
-    """What rank reads need from the projector. A window is (board, window id)."""
-
-    @property
-    def watermark(self) -> Watermark | None:
-        """The newest watermark known in Redis; None where none is known."""
-
-    def look(self) -> None:
-        """Check at once whether Redis still has the expected watermark."""
-
-    def lacks_room(self, window: tuple[str, str]) -> bool:
-        """Whether a window is missing because Redis has no memory for it."""
-
-    async def is_evicted(self, window: tuple[str, str], lsn: int) -> bool:
-        """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
-
-
-_Request: TypeAlias = tuple[BoardWindow, Query]
-_Subject: TypeAlias = tuple[int, Window]
-
-
-def _subject(placed: BoardWindow) -> _Subject:
-    """Equal for reads of one window under one definition, which the requests keep alive."""
-    return id(placed.board), placed.window
+SIZE = Query("page", 0, b"", 0)
 
 
 class Ranks:
-    """Reads ranks from Redis.
-
-    All methods raise `Unavailable`: `rank_store_down` where Redis does not answer, `rebuilding`
-    where it does not have the window as its board is defined now. A window that is not in Redis
-    because it never had an entry is empty.
-
-    Args:
-        readers: of the agent's file, which says whether a window ever had an entry.
-        projector: knows the newest watermark; older answers of the primary are not served.
-        replica: reads go there first; then an answer is as old as its `as_of` says.
-    """
+    """Reads ranks from Redis. See `SortedSets` for the arguments and errors."""
 
     def __init__(
         self,
@@ -167,14 +105,9 @@ class Ranks:
         projector: Projection,
         replica: RankClient | None = None,
     ) -> None:
-        self._config = config
-        self._client = client
-        self._replica = replica
-        self._least: Watermark | None = None
-        self._known: Watermark | None = None  # also while the primary is down
-        self._readers = readers
-        self._projector = projector
-        self._coalescer: Coalescer[_Subject, _Request, View] = Coalescer(self._answer, QUERIES_MAX)
+        self.sets = SortedSets(config, client, readers, projector, replica)
+        self._coalescer: Coalescer[object, tuple[BoardWindow, Query], View]
+        self._coalescer = Coalescer(self._answer, QUERIES_MAX)
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
         """At most `limit` members after the best `offset`, best first."""
@@ -187,198 +120,166 @@ class Ranks:
 
     async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
         """A member, with up to `neighbors` others on each side. `member` is not empty."""
-        view = await self._ask(placed, Query("member", member.encode(), b"", neighbors))
-        return view._replace(member=next((e for e in view.entries if e.member == member), None))
+        what = "member" if neighbors else "rank"
+        return await self._ask(placed, Query(what, member.encode(), b"", neighbors))
 
     async def about(self, placed: BoardWindow, member: str) -> View:
-        """A member without neighbours; over several shards its rank may be an estimate."""
+        """A member without neighbors; over several shards its rank may be an estimate."""
         return await self.member(placed, member, 0)
 
     async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
-        """Several members without neighbours, at most QUERIES_MAX, at one moment."""
-        assert len(members) <= QUERIES_MAX
-        queries = [(placed, Query("member", member.encode(), b"", 0)) for member in members]
-        views = await self._answer(_subject(placed), queries)
-        return [view._replace(member=next(iter(view.entries), None)) for view in views]
+        """Several members without neighbors."""
+        queries = [Query("rank", member.encode(), b"", 0) for member in members]
+        return await self._views(placed, queries, self.sets.shards)
 
     async def among(self, placed: BoardWindow, members: Sequence[bytes]) -> View:
-        """Some members, at most AMONG_MAX and each once, ranked among themselves."""
+        """Up to AMONG_MAX distinct members, ranked among themselves."""
         assert 0 < len(members) <= AMONG_MAX
-        look = await self.look(AMONG, placed, members)
-        if not look.rest:
-            return View((), 0, look.lsn, look.as_of)
-        _, scores = look.rest
-        there = [
-            (int(float(score)), name)
-            for name, score in zip(members, scores, strict=True)
-            if score is not None
+        by_shard: dict[int, list[bytes]] = {}
+        for member in members:
+            by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
+        steps = [Step("scores", shard, names) for shard, names in by_shard.items()]
+        reading = await self.sets.read(placed, steps, sorted({self.sets.own, *by_shard}))
+        rows = [
+            (reading.composite(shard, stored), member, shard)
+            for (shard, names), scores in zip(by_shard.items(), reading.results, strict=True)
+            for member, stored in zip(names, scores, strict=False)  # no scores without a set
+            if stored
         ]
-        there.sort(reverse=not look.encoding.low)
-        flat = [part for score, name in there for part in (name, score)]
-        return View(ranked(look, 0, 0, flat), len(there), look.lsn, look.as_of)
+        rows.sort(reverse=not placed.encoding.low)
+        merged = Merged([Slice(0, 0, rows)], low=placed.encoding.low)
+        return _page(reading, merged, 0, len(rows))._replace(total=len(rows))
 
-    async def _ask(self, placed: BoardWindow, query: Query) -> View:
-        return await self._coalescer.ask(_subject(placed), (placed, query))
-
-    async def _answer(self, _: _Subject, requests: Sequence[_Request]) -> list[View]:
-        return await self.views(requests[0][0], [query for _, query in requests])
-
-    async def views(self, placed: BoardWindow, queries: Sequence[Query]) -> list[View]:
-        """The answers to questions about one window, all of one moment up to QUERIES_MAX."""
-        if len(queries) > QUERIES_MAX:
-            first = await self.views(placed, queries[:QUERIES_MAX])
-            return first + await self.views(placed, queries[QUERIES_MAX:])
-        arguments = [argument for query in queries for argument in query]
-        look = await self.look(RANKS, placed, arguments)
-        stored = look.encoding
-        if stored.b != placed.encoding.b and any(query.has_composite for query in queries):
-            arguments = [part for query in queries for part in query.recoded(look)]
-            look = await self.look(RANKS, placed, arguments)
-            if look.encoding.b != stored.b:
-                raise _rebuilding(f"window {placed.window.id!r} was rebuilt during the read")
-        if not look.rest:
-            return [View((), 0, look.lsn, look.as_of)] * len(queries)
-        total, pages = look.rest
-        return [
-            View(ranked(look, first, better, flat), total, look.lsn, look.as_of, first)
-            for first, better, flat in pages
+    async def count_better(self, placed: BoardWindow, scores: Sequence[int]) -> list[View]:
+        """For each score, a view without entries whose `first` counts strictly better scores."""
+        encoding = placed.encoding
+        best_tie, bound = 0 if encoding.low else (1 << encoding.b) - 1, encoding.score_limit + 1
+        steps = [
+            Step("better", score=max(-bound, min(each, bound)), tie=best_tie) for each in scores
         ]
+        reading = await self.sets.read(placed, steps, self.sets.shards)
+        counts = (sum(part[1] for part in parts) for parts in reading.results)
+        return [View((), reading.total, reading.lsn, reading.as_of, count) for count in counts]
 
-    async def look(
-        self, script: Script, placed: BoardWindow, arguments: Sequence[Argument]
-    ) -> Look:
-        """Run a script on a window, and check that its answer may be served.
-
-        The script returns the fields of watermark and meta first, as ranks.lua does.
-        """
-        name, window = placed.board.name, placed.window.id
-        names = self._client.keys
-        keys = (names.watermark, names.board(name, window), names.meta(name, window))
-        try:
-            watermark, meta_values, *rest = await self._newest(script, keys, arguments)
-        except (RedisError, OSError) as error:
-            raise Unavailable(
-                "rank_store_down",
-                "Redis is unavailable",  # operators see why, and its address, in the log
-                hint="writes are still accepted; ranks resume when Redis recovers",
-            ) from error
-        lsn, as_of = self._included(watermark)
-        meta = {
-            field: value.decode()
-            for field, value in zip((*META_FIELDS, AS_OF), meta_values, strict=True)
-            if value is not None
-        }
-        if not meta and await self._is_empty(placed):
-            return Look(lsn, as_of, placed.encoding, placed.encoding, ())
-        if not meta and self._projector.lacks_room((name, window)):
-            raise _rebuilding(f"Redis has no memory for window {window!r} of board {name!r}")
-        if not fits(meta, placed):
-            raise _rebuilding(f"window {window!r} of board {name!r} is being rebuilt")
-        if rest[:1] == [0] and await self._projector.is_evicted((name, window), lsn):
-            raise _rebuilding(f"Redis has evicted window {window!r} of board {name!r}")
-        if AS_OF in meta:
-            as_of = as_of_in(meta[AS_OF])
-        return Look(lsn, as_of, encoding_in(meta), placed.encoding, rest)
-
-    async def _newest(
-        self, script: Script, keys: Sequence[Argument], arguments: Sequence[Argument]
-    ) -> Any:
-        """Run a script; again on a new connection if its answer is older than what is known."""
-        if self._replica is not None:
-            with suppress(RedisError, OSError):
-                answer = await script.call(self._replica, keys, arguments)
-                if self._is_recent(answer[0]):
-                    return answer
-        for _ in range(TRIES_MAX):
-            known = self._projector.watermark
-            answer = await script.call(self._client, keys, arguments)
-            if known is None or not _is_older(answer[0], known):
-                return answer
-            self._client.renewal.demand()
-        self._projector.look()
-        raise _rebuilding("Redis has lost recent updates")
-
-    def _is_recent(self, fields: Sequence[bytes | None]) -> bool:
-        """Whether a replica with this watermark follows its primary, as far as is known.
-
-        Each change renews the lease, and an idle agent does, so its end tells their distance.
-        """
-        known = self._known = self._projector.watermark or self._known
-        until = fields[6]
-        if until is None or (self._least and _is_older(fields, self._least)):
-            return False
-        if known is None:
-            return True
-        return _is_of_log(fields, known) and known.lease_until_ms - int(until) <= REPLICA_LAG_MS
+    async def local_views(self, placed: BoardWindow, queries: Sequence[Query]) -> list[View]:
+        """Run queries on this shard's set alone."""
+        return await self._views(placed, queries, [self.sets.own])
 
     def require_newest(self) -> None:
-        """Serve nothing older from now on than what the projector has written by now."""
-        self._least = self._projector.watermark
+        """See `SortedSets.require_newest`."""
+        self.sets.require_newest()
 
-    async def _is_empty(self, placed: BoardWindow) -> bool:
-        """Whether a window never had an entry, as far as the agent's file knows."""
-        counted, window = placed.counted, placed.window
-        single = window.name == counted.series.name
-        start = placed.space if single else counted.prefix
-        stored = await self._readers.read(lambda snapshot: snapshot.spaces_of(start))
-        return start not in stored if single else not stored
+    def _ask(self, placed: BoardWindow, query: Query) -> Awaitable[View]:
+        # The waiting requests keep the board alive, so its ID identifies the definition.
+        return self._coalescer.ask((id(placed.board), placed.window), (placed, query))
 
-    def _included(self, fields: Sequence[bytes | None]) -> tuple[int, Mapping[str, int | None]]:
-        """The lsn and as_of of a watermark, if ranks under it may be served."""
-        if any(field is None for field in fields):
-            raise _rebuilding("ranks are being rebuilt")
-        ring, region, _, _, lsn, as_of, _ = (field.decode() for field in fields if field)
-        config = self._config
-        if (ring, region) != (config.ring.name, config.agent.region):
-            raise _rebuilding(f"Redis belongs to ring {ring!r}, region {region!r}")
-        try:
-            return int(lsn), {str(name): ms for name, ms in json.loads(as_of).items()}
-        except (ValueError, AttributeError):
-            raise _rebuilding("the watermark in Redis is corrupt") from None
+    async def _answer(self, _: object, requests: Sequence[tuple[BoardWindow, Query]]) -> list[View]:
+        return await self._views(requests[0][0], [query for _, query in requests], self.sets.shards)
 
+    async def _views(
+        self, placed: BoardWindow, queries: Sequence[Query], shards: Sequence[int]
+    ) -> list[View]:
+        """Run the distinct queries in batches that do not block Redis for long."""
+        views: dict[Query, View] = {}
+        batch, batch_rows = dict[Query, Step](), 0
+        for query in dict.fromkeys(queries):
+            step = _step(query, placed.encoding, shards)
+            rows = len(shards) * (SEARCH_ROWS + max(step.below, 2 * query.many))
+            if batch and batch_rows + rows > ROWS_MAX:
+                views |= await self._run(placed, batch, shards, batch_rows)
+                batch, batch_rows = {}, 0
+            batch[query] = step
+            batch_rows += rows
+        views |= await self._run(placed, batch, shards, batch_rows)
+        return [views[query] for query in queries]
 
-def _is_older(fields: Sequence[bytes | None], known: Watermark) -> bool:
-    """Whether the watermark of an answer is older than a known one of the same log."""
-    lsn = fields[4]
-    return lsn is not None and lsn.isdigit() and _is_of_log(fields, known) and int(lsn) < known.lsn
-
-
-def _is_of_log(fields: Sequence[bytes | None], known: Watermark) -> bool:
-    return fields[2:4] == [known.claim.agent.encode(), b"%d" % known.claim.log]
-
-
-def _rebuilding(detail: str) -> Unavailable:
-    return Unavailable(
-        "rebuilding",
-        detail,
-        hint="writes are still accepted; retry shortly, or see GET /v1/ring for progress",
-    )
-
-
-def ranked(look: Look, first: int, better: int, flat: Sequence[Any]) -> tuple[Ranked, ...]:
-    """The entries of a page that begins at position `first`, counted from 0."""
-    encoding, declared = look.encoding, look.declared
-    wide = encoding.b != declared.b
-    shared = encoding.ties == "shared"
-    limit = encoding.score_limit
-    entries = []
-    rank, before = better + 1, None
-    for at in range(0, len(flat), 2):
-        # Redis may write large scores with an exponent; as doubles they are exact.
-        composite = int(float(flat[at + 1]))
-        position = first + at // 2 + 1
-        if not shared or (before is not None and composite != before):
-            rank = position
-        before = composite
-        score = encoding.score_of(composite)
-        entries.append(
-            Ranked(
-                rank=rank,
-                member=flat[at].decode(errors="replace"),
-                score=score,
-                reached_ms=encoding.reached_ms_of(composite),
-                clamped=abs(score) >= limit,
-                composite=declared.recode(composite, encoding) if wide else composite,
-            )
+    async def _run(
+        self, placed: BoardWindow, batch: Mapping[Query, Step], shards: Sequence[int], rows: int
+    ) -> dict[Query, View]:
+        steps = list(batch.values())
+        split = len(shards) > 1 and (self.sets.is_cluster or rows > ROWS_MAX)
+        reading = await self.sets.read(placed, steps, shards, split=split)
+        if split:
+            reading = await self._read_other_shards(placed, steps, reading)
+        return dict(
+            zip(batch, map(partial(_view, reading), batch, steps, reading.results), strict=True)
         )
-    return tuple(entries)
+
+    async def _read_other_shards(
+        self, placed: BoardWindow, steps: Sequence[Step], first: Reading
+    ) -> Reading:
+        """Second round of a split read: locate in all shards the members found in their own."""
+        anchored = {
+            index: step.at(first.composite(step.home, parts[0][0]), placed.encoding)
+            for index, (step, parts) in enumerate(zip(steps, first.results, strict=True))
+            if parts and step.home != NO_SHARD and step.kind != "local_rank"
+        }
+        if not anchored:
+            return first
+        second = await self.sets.read(placed, [*anchored.values()], self.sets.shards, split=True)
+        if any(
+            each.encoding.b != second.sets[shard].encoding.b for shard, each in first.sets.items()
+        ):
+            raise Unavailable(
+                "rebuilding", f"window {placed.window.id!r} was rebuilt during the read"
+            )
+        for index, parts in zip(anchored, second.results, strict=True):
+            first.results[index] += parts
+        total = sum(max(each.size, second.sets[shard].size) for shard, each in first.sets.items())
+        return first._replace(total=total, as_of=least_as_of(first.as_of, second.as_of))
+
+
+def _step(query: Query, encoding: ScoreEncoding, shards: Sequence[int]) -> Step:
+    what, one, other, many = query
+    if isinstance(one, bytes):
+        home = shards[shard_of(one, len(shards))]
+        return Step("around" if what == "member" else what, home, one, many, many)
+    if what == "page":
+        # With several shards, any one of them may hold all rows up to the end of the page.
+        skipped = one if len(shards) == 1 else 0
+        return Step("range", above=skipped, below=many and one + many - skipped)
+    above, below = (many, 0) if what == "before" else (0, many)
+    return Step("around", NO_SHARD, other, above, below).at(one, encoding)
+
+
+def _view(reading: Reading, query: Query, step: Step, parts: Sequence[Any]) -> View:
+    if not parts:
+        return View((), reading.total, reading.lsn, reading.as_of)
+    if step.kind == "range":
+        start = int(query.one) - step.above
+        return _page(reading, _merge(reading, parts), start, start + query.many)
+    is_cursor = step.home == NO_SHARD
+    composite = int(query.one) if is_cursor else reading.composite(step.home, parts[0][0])
+    if step.kind != "around":
+        ahead = parts[0][1] if len(parts) == 1 else sum(part[1] for part in parts)
+        row = _ranked(reading, ahead + 1, composite, step.subject, step.home)
+        return View((row,), reading.total, reading.lsn, reading.as_of, ahead, row)
+    merged = _merge(reading, [each for part in parts for each in part[2]])
+    anchor, following = merged.locate(composite, step.subject)
+    start = following if query.what == "after" else max(0, anchor - query.many)
+    end = anchor if query.what == "before" else following + query.many
+    view = _page(reading, merged, start, end)
+    return view if is_cursor else view._replace(member=view.entries[anchor - start])
+
+
+def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
+    slices = []
+    for shard, first, better, flat in parts:
+        pairs = zip(flat[::2], flat[1::2], strict=True)
+        rows = [(reading.composite(shard, stored), member, shard) for member, stored in pairs]
+        slices.append(Slice(first, better, rows))
+    return Merged(slices, low=reading.declared.low)
+
+
+def _page(reading: Reading, merged: Merged, start: int, end: int) -> View:
+    ranks = merged.ranks(start, end, shared=reading.declared.ties == "shared")
+    rows = zip(ranks, merged.rows[start:end], strict=True)
+    entries = tuple(_ranked(reading, rank, *row) for rank, row in rows)
+    return View(entries, reading.total, reading.lsn, reading.as_of, merged.first + start)
+
+
+def _ranked(reading: Reading, rank: int, composite: int, member: bytes, shard: int) -> Ranked:
+    stored, score = reading.sets[shard].encoding, reading.declared.score_of(composite)
+    reached_ms = stored.reached_ms_of(stored.recode(composite, reading.declared))
+    clamped = abs(score) >= stored.score_limit
+    return Ranked(rank, member.decode(errors="replace"), score, reached_ms, clamped, composite)

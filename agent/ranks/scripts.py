@@ -12,14 +12,15 @@ import msgpack
 from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
-from agent.ranks.keys import Guard
+from agent.ranks.keys import META_SUFFIX, Guard
 
 Argument: TypeAlias = str | bytes | int
+ScriptCall: TypeAlias = tuple[Sequence[Argument], Sequence[Argument]]  # keys and arguments
 
 # Lua's `unpack` puts a step's arguments on a stack of 8,000.
 STEP_ARGUMENTS_MAX = 4_000
 # Redis' msgpack for Lua knows strings, and no binary type.
-_pack: Callable[[Sequence[bytes]], bytes] = msgpack.Packer(use_bin_type=False).pack
+pack: Callable[[Sequence[object]], bytes] = msgpack.Packer(use_bin_type=False).pack
 # Small steps of one call; Redis does about a million a second.
 STEPS_MAX = 1_000
 
@@ -40,10 +41,17 @@ class Script:
         except NoScriptError:
             return await client.command("EVAL", self.text, len(keys), *keys, *arguments)
 
+    async def call_many(self, client: RankClient, calls: Sequence[ScriptCall]) -> list[Any]:
+        """Run a read-only script several times in one pipeline."""
+        tails = [(len(keys), *keys, *arguments) for keys, arguments in calls]
+        try:
+            return await client.pipeline([("EVALSHA", self.digest, *tail) for tail in tails])
+        except NoScriptError:
+            return await client.pipeline([("EVAL", self.text, *tail) for tail in tails])
+
 
 APPLY = Script("apply.lua")
 RANKS = Script("ranks.lua")
-AMONG = Script("among.lua")
 
 
 class Change:
@@ -52,6 +60,7 @@ class Change:
     def __init__(self) -> None:
         self._keys: list[Argument] = []
         self._arguments: list[Argument] = []
+        self._sets: set[str] = set()  # whose members or meta change
 
     def __bool__(self) -> bool:
         return bool(self._arguments)
@@ -67,9 +76,10 @@ class Change:
 
     def add(self, key: str, scores_and_members: Sequence[bytes]) -> None:
         """Set scores; scores and members alternate."""
+        self._sets.add(key)
         for start in range(0, len(scores_and_members), STEP_ARGUMENTS_MAX):
             part = scores_and_members[start : start + STEP_ARGUMENTS_MAX]
-            self._step("ZADD", (key,), _pack(part))
+            self._step("ZADD", (key,), pack(part))
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a string."""
@@ -77,6 +87,8 @@ class Change:
 
     def fields(self, key: str, fields: Mapping[str, str]) -> None:
         """Set fields of a hash; others stay."""
+        if key.endswith(META_SUFFIX):
+            self._sets.add(key.removesuffix(META_SUFFIX))
         self._step("HSET", (key,), *chain.from_iterable(fields.items()))
 
     def unlink(self, key: Argument) -> None:
@@ -85,6 +97,7 @@ class Change:
 
     def remove(self, key: str, member: bytes) -> None:
         """Remove a member from a sorted set; Redis deletes an empty set."""
+        self._sets.add(key)
         self._step("ZREM", (key,), member)
 
     def expire(self, key: str, ttl_ms: int) -> None:
@@ -105,8 +118,11 @@ class Change:
 
     async def apply(self, client: RankClient, guards: Mapping[str, Guard]) -> bool:
         """Do all steps if every guard holds; returns whether it did. Unknown after a RedisError."""
-        arguments: list[Argument] = [len(guards)]
+        arguments: list[Argument] = [len(guards), len(self._sets)]
         for expected in guards.values():
             arguments += expected
-        done = await APPLY.call(client, [*guards, *self._keys], [*arguments, *self._arguments])
+        sets = [key for name in self._sets for key in (name, name + META_SUFFIX)]
+        done = await APPLY.call(
+            client, [*guards, *sets, *self._keys], [*arguments, *self._arguments]
+        )
         return bool(done == 1)

@@ -9,7 +9,7 @@ import msgspec
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import NotFound, Unavailable
-from agent.ranks.reads import Ranks, View
+from agent.ranks.reads import View
 from agent.region.merged_ranks import SHARD_AMONG, SHARD_VIEWS, ShardMembers, ShardQueries
 from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
 from agent.region.region import Region
@@ -37,13 +37,13 @@ async def _policy(region: Region, asked: PolicyAsked) -> PolicyRows:
 @SHARD_VIEWS
 async def _views(region: Region, request: ShardQueries) -> list[View]:
     """Rank reads of this shard alone."""
-    return await region.ranks.views(_placed(region, request), request.queries)
+    return await region.ranks.local_views(_placed(region, request), request.queries)
 
 
 @SHARD_AMONG
 async def _among(region: Region, request: ShardMembers) -> View:
-    """Members of this shard, ranked among themselves."""
-    return await Ranks.among(region.ranks, _placed(region, request), request.members)
+    """Members of this shard, ranked among themselves. Only older agents call this."""
+    return await region.ranks.among(_placed(region, request), request.members)
 
 
 @SHARD_STANDINGS

@@ -6,7 +6,8 @@ Requests that arrive together share one snapshot. Members of other shards are as
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
+from functools import partial
 from itertools import islice
 
 from agent.boards.catalog import BoardWindow
@@ -18,11 +19,13 @@ from agent.ranks.reads import Ranked
 from agent.region.merged_ranks import ShardMembers, about
 from agent.region.shard_client import ShardCall, Shards
 from agent.store.readers import Readers
-from agent.store.snapshot import SqliteSnapshot
 
 TOGETHER_MAX = 256  # requests of which the members are read in one snapshot
 SHARD_STANDINGS: ShardCall[ShardMembers, list[Standing | None]]
 SHARD_STANDINGS = ShardCall("standings", ShardMembers, list[Standing | None], is_read=True)
+
+_Request = tuple[BoardWindow, Sequence[bytes]]
+_Standings = list[Standing | None]
 
 
 class Standings:
@@ -31,55 +34,63 @@ class Standings:
     def __init__(self, readers: Readers, shards: Shards) -> None:
         self._readers = readers
         self._shards = shards
-        self._coalescer: Coalescer[str, _Request, list[Standing | None]] = Coalescer(
+        self._coalescer: Coalescer[tuple[int, bytes], _Request, _Standings] = Coalescer(
             self._ask, TOGETHER_MAX
         )
 
     async def of(self, placed: BoardWindow, shown: Sequence[Ranked]) -> list[Standing | None]:
-        """The standing of each member; None if SQLite has nothing of it."""
+        """The standing of each member; None where it adds nothing to the row or is unavailable."""
+        standings: list[Standing | None] = [None] * len(shown)
+        if placed.encoding.tick_ms == 1 and _are_complete(placed, shown):
+            return standings
         members = [ranked.member.encode(errors="replace") for ranked in shown]
         if self._shards.count == 1:
             return await self.here(placed, members)
+        if len(shown) == 1:
+            return await self._of_shard(placed, self._shards.of(shown[0].member), members)
         places: dict[int, list[int]] = {}
         for at, ranked in enumerate(shown):
             places.setdefault(self._shards.of(ranked.member), []).append(at)
         parts = (self._of_shard(placed, s, [members[i] for i in at]) for s, at in places.items())
-        standings: list[Standing | None] = [None] * len(shown)
         for at_each, part in zip(places.values(), await asyncio.gather(*parts), strict=True):
             for at, standing in zip(at_each, part, strict=True):
                 standings[at] = standing
         return standings
 
-    async def _of_shard(
-        self, placed: BoardWindow, shard: int, members: list[bytes]
-    ) -> list[Standing | None]:
+    def here(self, placed: BoardWindow, members: Sequence[bytes]) -> Awaitable[_Standings]:
+        """The standings of members of this shard."""
+        return self._of_shard(placed, self._shards.own, members)
+
+    def _of_shard(
+        self, placed: BoardWindow, shard: int, members: Sequence[bytes]
+    ) -> Awaitable[_Standings]:
+        return self._coalescer.ask((shard, placed.space), (placed, members))
+
+    async def _ask(
+        self, subject: tuple[int, bytes], requests: Sequence[_Request]
+    ) -> list[_Standings]:
+        """Read the members of all requests with one statement or one call."""
+        shard, placed = subject[0], requests[-1][0]
+        members = [member for _, names in requests for member in names]
         if shard == self._shards.own:
-            return await self.here(placed, members)
-        try:
-            request = ShardMembers(*about(placed), members)
-            return await SHARD_STANDINGS.ask(self._shards, shard, request)
-        except Unavailable:  # the ranks are served all the same, from this shard's last top
-            return [None] * len(members)
-
-    async def here(self, placed: BoardWindow, members: Sequence[bytes]) -> list[Standing | None]:
-        """As `of`, of members of this shard."""
-        return await self._coalescer.ask("", (placed, members))
-
-    async def _ask(self, _: str, requests: Sequence[_Request]) -> Sequence[list[Standing | None]]:
-        def read(snapshot: SqliteSnapshot) -> list[list[Standing | None]]:
-            """All members of one window with one statement: each costs this thread its turn."""
-            by_space: dict[bytes, list[int]] = {}
-            for at, (placed, _) in enumerate(requests):
-                by_space.setdefault(placed.space, []).append(at)
-            answers: list[list[Standing | None]] = [[]] * len(requests)
-            for places in by_space.values():
-                members = [member for at in places for member in requests[at][1]]
-                standings = iter(read_standings(snapshot, requests[places[0]][0], members))
-                for at in places:
-                    answers[at] = list(islice(standings, len(requests[at][1])))
-            return answers
-
-        return await self._readers.read(read)
+            standings = await self._readers.read(
+                partial(read_standings, placed=placed, members=members)
+            )
+        else:
+            try:
+                request = ShardMembers(*about(placed), members)
+                standings = await SHARD_STANDINGS.ask(self._shards, shard, request)
+            except Unavailable:  # ranks are served anyway, with what Redis has
+                standings = [None] * len(members)
+        remaining = iter(standings)
+        return [list(islice(remaining, len(names))) for _, names in requests]
 
 
-_Request = tuple[BoardWindow, Sequence[bytes]]
+def _are_complete(placed: BoardWindow, rows: Sequence[Ranked]) -> bool:
+    """Whether rows with millisecond ticks have no data, and neither score nor time is clamped."""
+    encoding = placed.encoding
+    last_ms = encoding.epoch_ms + (1 << encoding.b - encoding.headroom) - 1
+    return placed.board.scoring.register is None and all(
+        not row.clamped and row.reached_ms and encoding.epoch_ms < row.reached_ms < last_ms
+        for row in rows
+    )

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
-from agent.ranks.reads import Query
+from agent.ranks.reads import SIZE
 from agent.region.consistency import Position, parse_position
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
@@ -52,14 +52,31 @@ async def shown_after(
     shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
     positions = parse_position(after, shards.count)
     here = positions.pop(shards.own, None)
-    waits: list[Awaitable[bool]] = [
-        SHARD_AFTER.ask(shards, shard, Awaited(position, board, window, left_s), waits=True)
+    waits: list[Awaitable[object]] = [
+        _shown_elsewhere(region, shard, Awaited(position, board, window, left_s))
         for shard, position in positions.items()
     ]
     if here is not None:
         waits.append(_shown(region, Awaited(here, board, window, left_s)))
     await asyncio.gather(*waits)
     return region.window(board, window)
+
+
+async def _shown_elsewhere(region: Region, shard: int, awaited: Awaited) -> None:
+    """Wait until this process reads another shard's write from Redis."""
+    sets, (position, board, window, _) = region.ranks.sets, awaited
+    try:
+        await SHARD_AFTER.ask(region.shards, shard, awaited, waits=True)
+        await sets.require_newest_of(region.window(board, window), shard)
+    except Unavailable as error:
+        # An unreachable shard may have projected the write already. Its watermark shows that,
+        # except for computed windows, which lag behind it.
+        if (
+            error.code != "busy"
+            or region.window(board, window).computed
+            or not await sets.require_write(shard, (position.inc, position.seq))
+        ):
+            raise
 
 
 @SHARD_AFTER
@@ -80,7 +97,7 @@ async def _shown(region: Region, awaited: Awaited) -> bool:
             raise _late(region, position)
         region.ranks.require_newest()
         try:
-            await region.ranks.views(placed, [Query("page", 0, b"", 0)])
+            await region.ranks.local_views(placed, [SIZE])
         except Unavailable as error:
             if error.code != "rebuilding":
                 raise

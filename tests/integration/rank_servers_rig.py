@@ -10,9 +10,8 @@ import pytest
 from redis.asyncio import Redis
 
 from agent.ranks.keys import TAGS
-from agent.ranks.outliers import OUTLIERS
 from agent.ranks.primary import SLOTS, Finder, Servers
-from agent.ranks.scripts import AMONG, APPLY, RANKS
+from agent.ranks.scripts import APPLY, RANKS
 from cluster.local_ring.rank_servers import SERVICE, RankServers
 
 
@@ -22,7 +21,7 @@ def strict_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
 
     Without its first line it does so only where one of them is on another server.
     """
-    for script in (AMONG, APPLY, OUTLIERS, RANKS):
+    for script in (APPLY, RANKS):
         flags = "" if script is APPLY else " flags=no-writes"  # else no replica runs it
         strict = f"#!lua{flags}\n{script.text}"
         monkeypatch.setattr(script, "text", strict)

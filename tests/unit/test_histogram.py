@@ -8,7 +8,8 @@ from random import Random
 
 import pytest
 
-from agent.ranks.histogram import EXACT_RANKS, POSITIONS, Histogram, estimated_rank
+from agent.ranks.histogram import EXACT_RANKS, Histogram, Sample, sample_positions
+from agent.shards import shard_of
 
 MEMBERS, SHARDS, ASKED = 200_000, 4, 500
 SCORES: dict[str, Callable[[Random], float]] = {
@@ -21,9 +22,12 @@ SCORES: dict[str, Callable[[Random], float]] = {
 Row = tuple[int, int]
 
 
-def histogram(shard: list[Row]) -> Histogram:
-    places = POSITIONS[: bisect_left(POSITIONS, len(shard))]
-    return Histogram([shard[place][0] for place in places], len(shard))
+def histogram_of(shards, *, shared):
+    positions = sample_positions(len(shards))
+    samples = [
+        Sample([rows[n][0] for n in positions if n < len(rows)], len(rows)) for rows in shards
+    ]
+    return Histogram(samples, shared=shared)
 
 
 @pytest.mark.parametrize("moved", [0, MEMBERS // 200])  # since the histograms were read
@@ -33,7 +37,7 @@ def test_estimates_are_less_than_1_percent_off(scores: str, shared: bool, moved:
     drawn = Random(7)
     rows = [(-int(SCORES[scores](drawn)), name) for name in range(MEMBERS)]
     shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
-    histograms = [histogram(shard) for shard in shards]
+    histogram = histogram_of(shards, shared=shared)
     for name in drawn.sample(range(MEMBERS), moved):
         rows[name] = (-int(SCORES[scores](drawn)), name)
     shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
@@ -45,12 +49,27 @@ def test_estimates_are_less_than_1_percent_off(scores: str, shared: bool, moved:
     guesses = list[float]()
     for row in drawn.sample(everything[EXACT_RANKS:], ASKED):
         home = row[1] % SHARDS
-        others = histograms[:home] + histograms[home + 1 :]
         rank = rank_of(row, everything)
-        guess = estimated_rank(row[0], rank_of(row, shards[home]), others, shared=shared)
+        guess = histogram.estimate(row[0], home, rank_of(row, shards[home]), MEMBERS)
         if rank > EXACT_RANKS and guess is not None:
             guesses.append(abs(guess - rank) / rank)
     assert max(guesses, default=0.0) < 0.01
     # Where names decide among many of one score, ranks are read exactly.
     few = scores in ("few values", "two camps") and not shared
     assert len(guesses) > ASKED / 2 or few
+
+
+@pytest.mark.parametrize("count", [2, 4, 16, 64])
+@pytest.mark.parametrize("gain", [0, 100, 10**6])  # by every member, since the samples were taken
+def test_every_rank_of_a_staircase_is_within_1_percent(count, gain):
+    rows = sorted((-(n + 10**6 * (n // 1000)), shard_of(b"m%d" % n, count)) for n in range(60_000))
+    shards = [[row for row in rows if row[1] == shard] for shard in range(count)]
+    histogram, local_ranks, estimated = histogram_of(shards, shared=False), [0] * count, 0
+    for rank, (key, shard) in enumerate(rows, 1):
+        local_ranks[shard] += 1
+        estimate = histogram.estimate(key - gain, shard, local_ranks[shard], len(rows))
+        if estimate is not None:
+            estimated += 1
+            assert rank > EXACT_RANKS
+            assert abs(estimate - rank) < rank / 100
+    assert gain or estimated > 45_000

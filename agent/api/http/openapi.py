@@ -154,7 +154,8 @@ def _query(query: Query) -> dict[str, Any]:
         schema["minLength"] = query.least
     if query.default is not None:
         schema["default"] = query.default
-    return {"name": query.name, "in": "query", "description": query.summary, "schema": schema}
+    parameter = {"name": query.name, "in": "query", "description": query.summary, "schema": schema}
+    return {**parameter, "required": True} if query.required else parameter
 
 
 def _answer(route: Route, status: int, schema_of: dict[str, Any]) -> dict[str, Any]:

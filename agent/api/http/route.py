@@ -21,7 +21,7 @@ QueryValue: TypeAlias = int | bool | str | None
 class Query:
     """A query parameter. Integers are within least..greatest; booleans are `true` or `false`.
 
-    Of a string `least` is its length, for the OpenAPI document alone.
+    `required`, and `least` as a string's length, appear only in the OpenAPI document.
     `resolve` maps a value to the name of the parameter that it sets, if that can be another one.
     """
 
@@ -32,6 +32,7 @@ class Query:
     least: int = 0
     greatest: int = 2**53 - 1
     resolve: Callable[[str], str] | None = None
+    required: bool = False
 
     def parse(self, text: str) -> QueryValue:
         """The parameter's value; Malformed if it is not of its kind, or out of its bounds."""

@@ -1,0 +1,147 @@
+"""Rank read throughput by shard count, on one Valkey and on a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+
+from agent.store.readers import FLUSH_QUIET_S
+from bench import requests
+from bench.figures import Aim, Figure
+from bench.load import Clients, Load
+from bench.world import Scale
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import until_included
+from cluster.local_ring.rank_servers import cluster
+from cluster.local_ring.ring import LocalRing, RingError
+
+BOARD, BASELINE = "season", "14b558d"
+MEMBERS, CONNECTIONS, BATCH = 200_000, 64, 10_000
+ROUNDS, WARM_UP_S, START_S = 3, 0.3, 30
+QUERIES = {"exact": "?exact=true", "estimated": "?exact=false"}
+AIMS = {4: {"exact": 0.7}, 16: {"exact": 0.4, "estimated": 0.6}}
+
+
+async def region(folder: Path, scale: Scale) -> list[Figure]:
+    """Measure each configuration in alternating rounds with one shard on one Valkey."""
+    members, figures = min(MEMBERS, scale.population), []
+
+    async def measure(*targets: tuple[LocalAgent, str]) -> list[tuple[float, ...]]:
+        rounds = []
+        for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
+            rates = []
+            for agent, query in targets:
+                load = Load(
+                    requests.ranks_at, (BOARD, members, (0, members), query, 20_000), CONNECTIONS
+                )
+                rates.append((await clients.drive(load.at(agent.port, seconds))).per_s)
+            rounds.append(rates)
+        return list(zip(*rounds[1:], strict=True))
+
+    with Clients() as clients:
+        async with _region(folder / "1", members, 1) as single:
+            reference, name = (single, QUERIES["exact"]), "rank reads, 1 shard"
+            if await asyncio.to_thread(_extract_baseline, folder / "source"):
+                async with _baseline(folder / "baseline", folder / "source", members) as old:
+                    now, then = await measure(reference, (old, QUERIES["exact"]))
+                figures.append(Figure(name, "reads/s", now, Aim(1.5), {BASELINE: then}, BASELINE))
+            else:
+                (now,) = await measure(reference)
+                figures.append(
+                    Figure(name, "reads/s", now, note=f"{BASELINE} is not in Git history")
+                )
+            for servers in ("one Valkey", "Cluster"):
+                for shards, aims in AIMS.items():
+                    queries = {mode: QUERIES[mode] for mode in aims}
+                    queries |= {f"{m}, details=false": f"{QUERIES[m]}&details=false" for m in aims}
+                    place, clustered = folder / f"{servers}-{shards}", servers == "Cluster"
+                    async with _region(place, members, shards, clustered=clustered) as agent:
+                        one, *rates = await measure(
+                            reference, *((agent, query) for query in queries.values())
+                        )
+                    for mode, rate in zip(queries, rates, strict=True):
+                        aim = Aim(aims[mode]) if mode in aims and not clustered else None
+                        name = f"rank reads, {shards} shards, {servers}, {mode}"
+                        figures.append(
+                            Figure(
+                                name,
+                                "reads/s",
+                                rate,
+                                aim,
+                                {"1 shard": one},
+                                "1 shard" if aim else None,
+                            )
+                        )
+    return figures
+
+
+@asynccontextmanager
+async def _region(
+    folder: Path, members: int, shards: int, *, clustered: bool = False
+) -> AsyncIterator[LocalAgent]:
+    async with AsyncExitStack() as stack:
+        urls = {}
+        if clustered:
+            urls["bench"] = (await stack.enter_async_context(cluster(folder / "redis"))).url
+        settings = {"ring": {"shards": shards}}
+        ring = LocalRing(["bench"], folder=folder / "ring", redis_urls=urls, settings=settings)
+        await stack.enter_async_context(ring)
+        await _fill(ring["bench"], members)
+        yield ring["bench"]
+
+
+def _extract_baseline(target: Path) -> bool:
+    """Extract the baseline's server code; False without Git or in a shallow clone."""
+    target.mkdir()
+    command = ["git", "archive", "--output", f"{target}.zip", BASELINE, "agent"]
+    try:
+        subprocess.run(command, cwd=Path(__file__).parents[1], check=True, capture_output=True)
+    except (OSError, subprocess.CalledProcessError):
+        return False
+    shutil.unpack_archive(f"{target}.zip", target)
+    return True
+
+
+@asynccontextmanager
+async def _baseline(folder: Path, source: Path, members: int) -> AsyncIterator[LocalAgent]:
+    ring = LocalRing([], folder=folder, settings={"ring": {"shards": 1}})
+    async with ring, aiohttp.ClientSession() as session:
+        agent = await ring.add("bench", start=False)
+        command = sys.executable, "-m", "agent", "--config", str(agent.config)
+        with agent.log.open("wb") as log:
+            process = await asyncio.create_subprocess_exec(*command, cwd=source, stderr=log)
+        try:
+            deadline_s = time.monotonic() + START_S
+            while await agent.why_not_ready(session):
+                if time.monotonic() > deadline_s:
+                    raise RingError(f"{BASELINE} did not start:\n{agent.end_of_log}")
+                await asyncio.sleep(0.1)
+            await _fill(agent, members)
+            yield agent
+        finally:
+            if process.returncode is None:
+                process.terminate()
+            await process.wait()
+
+
+async def _fill(agent: LocalAgent, members: int) -> None:
+    """Create a default `sum` board on which every member has a different score."""
+    url = f"{agent.url}/v1/boards/{BOARD}"
+    async with aiohttp.ClientSession(raise_for_status=True) as session:
+        await (await session.put(url, json={"rule": "sum"})).read()
+        for first in range(0, members, BATCH):
+            entries = [
+                {"member": requests.member(n), "add": members - requests.place_of(n, members)}
+                for n in range(first, min(first + BATCH, members))
+            ]
+            await (await session.post(f"{url}/entries", json={"entries": entries})).read()
+    await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+    await asyncio.sleep(3 * FLUSH_QUIET_S)  # reads then come from the tables, not the memtable
