@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from agent.api.answers import WindowAnswer, about, time_text
 from agent.api.call import Call
 from agent.api.http.route import Route
 from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
 from agent.api.waiting import placed_after
-from agent.ranks.outliers import MEMBERS_MIN, Fence, read_outliers
+from agent.boards.score_format import ScoreFormat, from_units
+from agent.entry import Score
+from agent.ranks.outliers import MEMBERS_MIN, Fence, Outliers, read_outliers
 from agent.ranks.reads import Ranked
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
@@ -18,22 +21,24 @@ RULE = "tukey far out"
 
 
 class OutlierRule(msgspec.Struct):
-    """The statistics used to flag outliers, as integers.
+    """The statistics used to flag outliers.
 
     If `members` is below `members_min`, nothing is flagged and the statistics are null. `spread` is
-    `q3` - `q1`; if that is 0, it is a tenth of the absolute median, and at least 1. Scores beyond
-    `fence`, which is 3 spreads past the better quartile, are flagged.
+    `q3` - `q1`; if that is 0, it is a tenth of the absolute median, and at least the smallest
+    score step. Scores beyond `fence`, which is 3 spreads past the better quartile, are flagged. On
+    a board with columns, all of this refers to the first one, named in `column`.
     """
 
     name: str
     order: str
     members: int
     members_min: int
-    q1: int | None
-    median: int | None
-    q3: int | None
-    spread: int | None
-    fence: int | None
+    q1: int | float | None
+    median: int | float | None
+    q3: int | float | None
+    spread: int | float | None
+    fence: int | float | None
+    column: str | UnsetType = UNSET
 
 
 class OutlierEntry(msgspec.Struct):
@@ -41,7 +46,7 @@ class OutlierEntry(msgspec.Struct):
 
     rank: int
     member: str
-    score: int
+    score: Score
     reached_at: str | None
     beyond: float
 
@@ -67,33 +72,47 @@ async def list_outliers(call: Call) -> OutliersAnswer:
     services, query = call.services, call.query
     services.overload.check(Reads.RANKS)
     placed = await placed_after(call, call.path("board"), query["window"])
-    low = placed.definition.low
+    low, score_format = placed.definition.low, placed.definition.score_format
     outliers = await read_outliers(services.ranks, placed, query["offset"], query["limit"])
     fresh = freshness_of(outliers.as_of, services.now_ms())
     fresh.require(query["max_lag_ms"])
     return OutliersAnswer(
         **about(placed, fresh),
         offset=query["offset"],
-        rule=OutlierRule(
-            RULE,
-            "low" if low else "high",
-            outliers.total,
-            MEMBERS_MIN,
-            *(outliers.fence or (None,) * 5),
-        ),
+        rule=_rule(outliers, score_format, low=low),
         flagged=outliers.flagged,
         entries=[
-            _entry(entry, outliers.fence, low=low) for entry in outliers.entries if outliers.fence
+            _entry(entry, outliers.fence, score_format, low=low)
+            for entry in outliers.entries
+            if outliers.fence
         ],
     )
 
 
-def _entry(entry: Ranked, fence: Fence, *, low: bool) -> OutlierEntry:
-    away = fence.q1 - entry.score if low else entry.score - fence.q3
+def _rule(outliers: Outliers, score_format: ScoreFormat, *, low: bool) -> OutlierRule:
+    fence, decimals = outliers.fence, score_format.decimals
+    column: str | UnsetType = UNSET
+    if score_format.columns:
+        first = score_format.columns[0]
+        column, decimals, low = first.name, first.decimals, first.order == "low"
+        if fence is not None and low:  # the column is stored negated
+            fence = Fence(-fence.q3, -fence.median, -fence.q1, fence.spread, -fence.fence)
+    q1, median, q3, spread, limit = (
+        [from_units(units, decimals) for units in fence] if fence else (None,) * 5
+    )
+    order = "low" if low else "high"
+    return OutlierRule(
+        RULE, order, outliers.total, MEMBERS_MIN, q1, median, q3, spread, limit, column
+    )
+
+
+def _entry(entry: Ranked, fence: Fence, score_format: ScoreFormat, *, low: bool) -> OutlierEntry:
+    leading = score_format.leading(entry.score)
+    away = fence.q1 - leading if low else leading - fence.q3
     return OutlierEntry(
         rank=entry.rank,
         member=entry.member,
-        score=entry.score,
+        score=score_format.show(entry.score),
         reached_at=time_text(entry.reached_ms),
         beyond=float(f"{away / fence.spread:.6g}"),
     )

@@ -24,10 +24,11 @@ from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
 from agent.api.services import Services
 from agent.api.waiting import placed_after
 from agent.boards.catalog import BoardWindow
-from agent.boards.rules.base import Standing
+from agent.boards.rules.base import ScoringRule, Standing
+from agent.boards.score_format import INTEGERS
 from agent.crdt import body
 from agent.crdt.total import NEVER_MS
-from agent.entry import name_bytes, rfc3339
+from agent.entry import Score, name_bytes, rfc3339
 from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import Ranked, View
@@ -79,7 +80,7 @@ class MemberAnswer(WindowAnswer):
     member: str
     rank: int
     exact: bool
-    score: int
+    score: Score
     reached_at: str | None
     data: Any
     top_percent: float
@@ -282,7 +283,8 @@ async def _previous(services: Services, placed: BoardWindow, member: str) -> Pre
     view = await services.ranks.member(earlier, member, 0)
     if view.member is None:
         return None
-    return PreviousRank(before.id, view.member.rank, view.member.score, view.total)
+    score = placed.definition.score_format.show(view.member.score)
+    return PreviousRank(before.id, view.member.rank, score, view.total)
 
 
 async def ranks_of(
@@ -329,18 +331,19 @@ async def completed(
     """Add exact times and data from SQLite to entries from Redis."""
     if not shown:
         return []
-    rounds = placed.board.scoring.rounded
+    rule = placed.board.scoring
     standings: Sequence[Standing | None] = [None] * len(shown)
     if not placed.computed and (details or any(row.clamped for row in shown)):
         standings = await services.standings.of(placed, shown)
-    return [_entry(ranked, own, rounds) for ranked, own in zip(shown, standings, strict=True)]
+    return [_entry(ranked, own, rule) for ranked, own in zip(shown, standings, strict=True)]
 
 
-def _entry(ranked: Ranked, own: Standing | None, rounds: bool) -> RankedEntry:
+def _entry(ranked: Ranked, own: Standing | None, rule: ScoringRule) -> RankedEntry:
     score, reached_ms, data = ranked.score, ranked.reached_ms, None
     if own is not None and (own.score == score or ranked.clamped):
         score, data = own.score, body.unpack(own.data)
         reached_ms = None if own.reached_ms == NEVER_MS else own.reached_ms
     reached_at = None if reached_ms is None else rfc3339(reached_ms)
-    short = rounded(score) if rounds else UNSET
-    return RankedEntry(ranked.rank, ranked.member, score, reached_at, data, short)
+    short = rounded(score) if rule.rounded else UNSET
+    shown = score if rule.format is INTEGERS else rule.format.show(score)
+    return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short)

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-import re
-
 from agent.api.answers import WindowAnswer, about
 from agent.api.call import Call
 from agent.api.http.route import Query, Route
 from agent.api.queries import AFTER, MAX_LAG, RANK_CODES, WINDOW
 from agent.api.waiting import placed_after
+from agent.entry import Score
 from agent.errors import Malformed, OutOfRange
 from agent.region.overload import Reads
+from agent.score_text import from_text
 
-SCORE = Query("score", "string", "The score to rank.", least=1, required=True)
+SCORE = Query(
+    "score",
+    "string",
+    "The score to rank: `71.5`, or `points=7,goals=5` with columns.",
+    least=1,
+    required=True,
+)
 
 
 class ScoreRankAnswer(WindowAnswer):
@@ -22,7 +28,7 @@ class ScoreRankAnswer(WindowAnswer):
     `rank` is the best rank of the tie. `total` counts existing members only.
     """
 
-    score: int
+    score: Score
     rank: int
     tied: int
     total: int
@@ -42,11 +48,10 @@ async def show_score_rank(call: Call) -> ScoreRankAnswer:
         raise Malformed("is required", field="score", hint="for example ?score=60")
     services.overload.check(Reads.RANKS)
     placed = await placed_after(call, call.path("board"), query["window"])
-    if not re.fullmatch(r"-?[0-9]{1,40}(\.0)?", text):
-        raise Malformed(f"{text[:40]!r} is not an integer", field="score")
-    score, encoding = int(text.removesuffix(".0")), placed.encoding
+    score_format, encoding = placed.definition.score_format, placed.encoding
+    score = score_format.parse(from_text(text, "score"), "score")
     if abs(score) > encoding.score_limit:
-        detail = f"this window ranks only scores within +-{encoding.score_limit}"
+        detail = f"this window ranks only scores within +-{score_format.show(encoding.score_limit)}"
         raise OutOfRange("out_of_range", detail, field="score")
     next_worse = score + 1 if encoding.low else score - 1
     better, better_or_tied = await services.ranks.count_better(placed, [score, next_worse])
@@ -54,7 +59,7 @@ async def show_score_rank(call: Call) -> ScoreRankAnswer:
     fresh.require(query["max_lag_ms"])
     return ScoreRankAnswer(
         **about(placed, fresh),
-        score=score,
+        score=score_format.show(score),
         rank=(better_or_tied if encoding.ties == "first" else better).first + 1,
         tied=better_or_tied.first - better.first,
         total=better.total,

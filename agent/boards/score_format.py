@@ -165,6 +165,18 @@ class ScoreFormat(
                 return digit.name
         return None
 
+    def leading(self, stored: int) -> int:
+        """The first column's signed digit. Without columns, the score itself."""
+        for digit in self.digits[:0:-1]:
+            stored = (stored - digit.floor) >> digit.bits
+        return stored
+
+    def greatest_with(self, leading: int) -> int:
+        """The greatest stored score that has this `leading` value."""
+        for digit in self.digits[1:]:
+            leading = ((leading + 1) << digit.bits) + digit.floor - 1
+        return leading
+
     def redis_meta(self) -> dict[str, str]:
         """The meta hash fields that let a direct reader decode scores."""
         if not self.columns:

@@ -43,6 +43,7 @@ AlarmName: TypeAlias = Literal[
     "column_range",
     "redis_shared",
     "tokens_file",
+    "tls",
     "advertise_missing",
     "seeds_unreachable",
     "tzdata_differs",

@@ -128,6 +128,7 @@ def meta_of(placed: BoardWindow, *, wide: bool = False) -> dict[str, str]:
         "window": window.id,
         "start_ms": str(window.start_ms),
         "end_ms": str(window.end_ms),
+        **placed.definition.score_format.redis_meta(),  # determined by the shape
     }
 
 
@@ -141,7 +142,7 @@ def fits(meta: Mapping[str, str], placed: BoardWindow) -> bool:
     """Whether a meta describes the numbers of this window, as its board is defined now."""
     moving = MOVING_FIELDS if placed.slides else ()
     expected = meta_of(placed, wide=is_wide(meta, placed))
-    return all(meta.get(name) == value for name, value in expected.items() if name not in moving)
+    return all(meta.get(name) == expected[name] for name in META_FIELDS if name not in moving)
 
 
 def texts(fields: Fields) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 The rule is Tukey's fence for values that are *far out*: three times the spread of the middle half,
 beyond its better end (Exploratory Data Analysis, 1977). It uses only the window's own scores, and
-flags at most a quarter of a board.
+flags at most a quarter of a board. With columns, it considers only the first one.
 """
 
 from __future__ import annotations
@@ -52,12 +52,15 @@ async def read_outliers(ranks: Ranks, placed: BoardWindow, offset: int, limit: i
     places = [-(-quarter * head.total // 4) for quarter in (1, 2, 3)]  # from the lowest score
     if not low:
         places = [head.total + 1 - place for place in places]
-    fence = fence_of(*sorted(await _scores_at(ranks, placed, places)), low=low)
-    (beyond,) = await ranks.count_better(placed, [fence.fence])
+    score_format = placed.definition.score_format
+    quartiles = map(score_format.leading, await _scores_at(ranks, placed, places))
+    fence = fence_of(*sorted(quartiles), low=low)
+    threshold = score_format.greatest_with(fence.fence)
+    (beyond,) = await ranks.count_better(placed, [threshold])
     count = min(limit, beyond.first - offset)
     rows = (await ranks.page(placed, offset, count)).entries if count > 0 else ()
     sign = -1 if low else 1  # scores may have changed between the reads
-    entries = tuple(row for row in rows if sign * row.score > sign * fence.fence)
+    entries = tuple(row for row in rows if sign * row.score > sign * threshold)
     return Outliers(entries, head.total, beyond.first, fence, head.as_of)
 
 
