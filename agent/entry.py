@@ -72,7 +72,12 @@ KeyText = Annotated[
 Amount = Annotated[
     int | float, msgspec.Meta(extra_json_schema={"minimum": -SCORE_MAX, "maximum": SCORE_MAX})
 ]
-Score: TypeAlias = int | float | dict[str, int | float]
+# The OpenAPI document shows a bare `int | float` as an integer; the format marks real fractions.
+Number: TypeAlias = int | Annotated[float, msgspec.Meta(extra_json_schema={"format": "double"})]
+DecimalAmount = Annotated[
+    Number, msgspec.Meta(extra_json_schema={"minimum": -SCORE_MAX, "maximum": SCORE_MAX})
+]
+Score: TypeAlias = Number | dict[str, Number]
 """A score in the API: a number, or a number per column (agent/boards/score_format.py)."""
 Time = int | float | Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 
@@ -91,8 +96,8 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     """
 
     member: Name
-    add: Amount | dict[str, Amount] | None = None
-    score: Amount | dict[str, Amount] | None = None
+    add: DecimalAmount | dict[str, DecimalAmount] | None = None
+    score: DecimalAmount | dict[str, DecimalAmount] | None = None
     actor: Name | None = None
     present: bool | None = None
     at: Time | None = None

@@ -11,7 +11,7 @@ from agent.api.http.route import Route
 from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
 from agent.api.waiting import placed_after
 from agent.boards.score_format import ScoreFormat, from_units
-from agent.entry import Score
+from agent.entry import Number, Score
 from agent.ranks.outliers import MEMBERS_MIN, Fence, Outliers, read_outliers
 from agent.ranks.reads import Ranked
 from agent.region.consistency import freshness_of
@@ -33,11 +33,11 @@ class OutlierRule(msgspec.Struct):
     order: str
     members: int
     members_min: int
-    q1: int | float | None
-    median: int | float | None
-    q3: int | float | None
-    spread: int | float | None
-    fence: int | float | None
+    q1: Number | None
+    median: Number | None
+    q3: Number | None
+    spread: Number | None
+    fence: Number | None
     column: str | UnsetType = UNSET
 
 

@@ -40,7 +40,7 @@ from agent.boards.windows.spec import (
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
 from agent.crdt.result import BEST_OF_MAX
-from agent.entry import Amount, Numbers, Whole
+from agent.entry import DecimalAmount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
 from agent.limits import BODY_BYTES_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX, WINDOWS_MAX
 
@@ -63,8 +63,8 @@ _RESET_HINT = "POST .../reset with the new definition starts a new generation"
 class ScoreRange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The allowed score range. An entry that would move a score outside it is rejected."""
 
-    min: Amount
-    max: Amount
+    min: DecimalAmount
+    max: DecimalAmount
 
 
 class Rate(Numbers, frozen=True, forbid_unknown_fields=True):

@@ -20,7 +20,7 @@ from typing import Annotated, Literal, NamedTuple, NoReturn
 
 import msgspec
 
-from agent.entry import Amount, Score, Whole, integer
+from agent.entry import DecimalAmount, Score, Whole, integer
 from agent.errors import Malformed, OutOfRange
 
 COLUMNS_MAX = 4
@@ -44,8 +44,8 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"pattern": f"^{_COLUMN_NAME.pattern}$"})]
-    min: Amount
-    max: Amount
+    min: DecimalAmount
+    max: DecimalAmount
     order: Literal["high", "low"] = "high"
     decimals: Decimals = 0
 

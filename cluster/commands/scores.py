@@ -142,7 +142,8 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
 
 @click.command(epilog="Example: tallyring rank trophies ann --neighbors 3")
 @click.argument("board")
-@click.argument("member")
+@click.argument("member", required=False)
+@click.option("--score", "value", type=number, help="Rank this score instead of a member.")
 @WINDOW
 @click.option(
     "--neighbors",
@@ -154,9 +155,20 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
 @click.option("--previous", is_flag=True, help="Include the rank in the previous window.")
 @api_options
 def rank(
-    api: Api, board: str, member: str, window: str | None, neighbors: int, previous: bool
+    api: Api,
+    board: str,
+    member: str | None,
+    value: Any,
+    window: str | None,
+    neighbors: int,
+    previous: bool,
 ) -> None:
-    """Show MEMBER's rank and neighbors on BOARD."""
+    """Show MEMBER's rank and neighbors on BOARD, or the rank that a --score would have."""
+    if (member is None) == (value is None):
+        raise click.UsageError("specify either MEMBER or --score")
+    if member is None:
+        _rank_of_score(api, board, to_text(value), window)
+        return
     path = f"/v1/boards/{segment(board)}/entries/{segment(member)}"
     answer = api.get(
         path, window=window, neighbors=neighbors, previous="true" if previous else None
@@ -186,6 +198,12 @@ def counter(api: Api, name: str, by: int | None) -> None:
     path = f"/v1/counters/{segment(name)}"
     answer = api.get(path) if by is None else api.send("POST", path, {"by": by})
     api.show(answer, lambda: f"{safe(answer['name'])}: {answer['value']}")
+
+
+def _rank_of_score(api: Api, board: str, text: str, window: str | None) -> None:
+    answer = api.get(f"/v1/boards/{segment(board)}/rank", score=text, window=window)
+    where = f"{_of_window(board, answer)} ({plural(answer['total'], 'member')})"
+    api.show(answer, lambda: f"{safe(text)} would have rank {answer['rank']} on {where}")
 
 
 def _of_window(board: str, answer: dict[str, Any]) -> str:
