@@ -22,6 +22,7 @@ from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
+from agent.crdt.adjustment import REGISTERS_MARKER, REMOVALS_MARKER
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of
 from agent.crdt.space import BOARD_NAME, BOARDS_SPACE, Space, decode_space, encode_space, is_own
@@ -236,6 +237,8 @@ def board_of(name: str, cells: BoardCells) -> Board:
         opens=content.opens,
         overruled=tuple(overruled),
         cells=cells,
+        has_adjusted_registers=REGISTERS_MARKER in cells,
+        has_removals=REMOVALS_MARKER in cells,
     )
 
 

@@ -24,10 +24,12 @@ from typing import NamedTuple
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, MARKED, OFFSET_MAX, adjustment_in
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
-from agent.crdt.space import MARKS_SPACE, decode_space
+from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
+from agent.crdt.total import NEVER_MS
 from agent.limits import (
     BODY_BYTES_MAX,
     CLOCK_MS_MAX,
@@ -73,6 +75,8 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.COMPENSATION: (_SLOT, _SLOT),
     Kind.RESULT: ((-_HYBRID[1], -_HYBRID[0]), _SCORES),
     Kind.RETRACTION: ((0, 1), _TIMES),
+    Kind.ADJUSTMENT: ((0, 1), _TIMES),
+    Kind.SINCE_CORRECTION: (_HYBRID, _SCORES),  # these include the bounds of BEST
     Kind.DEFINITION: ((0, (GENERATION_MAX + 1 << 32) - 1), _HYBRID),
     Kind.GENERATION: ((0, GENERATION_MAX), _POSITIVE),
     Kind.AGENT: ((0, 2 * EPOCH_MAX), (Status.ACTIVE, Status.REMOVED)),
@@ -105,8 +109,22 @@ def _mark_is_possible(row: Row) -> bool:
     return window == series.window or window < end
 
 
+def _adjustment_is_possible(row: Row) -> bool:
+    if row.space == BOARDS_SPACE:
+        return row.value == MARKED
+    adjustment = adjustment_in(row.value)
+    return (
+        adjustment is not None
+        and row.slot == ADJUSTMENT_SLOT
+        and abs(adjustment.score) <= SCORE_MAX
+        and abs(adjustment.offset) <= OFFSET_MAX
+        and (adjustment.reached_ms == NEVER_MS or _TIMES[0] <= adjustment.reached_ms <= _TIMES[1])
+    )
+
+
 # What the bounds of both numbers do not say, of kinds that are rare.
 _CHECKS: dict[Kind, Callable[[Row], bool]] = {
+    Kind.ADJUSTMENT: _adjustment_is_possible,
     Kind.CLOSE: _mark_is_possible,
     Kind.ACK: _mark_is_possible,
     Kind.COLLECTED: _mark_is_possible,

@@ -35,6 +35,8 @@ class Kind(IntEnum):
     COMPENSATION = ord("V")  # key: a duplicate was taken out
     RESULT = ord("K")  # name: a kept result, by its key
     RETRACTION = ord("X")  # name: a kept result taken back, by its key
+    ADJUSTMENT = ord("O")  # one: a correction or an imported score
+    SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
     DEFINITION = ord("D")  # name: a board's definition, by the agent that wrote it
     GENERATION = ord("G")  # one: a board's generation
     AGENT = ord("R")  # one: an agent's status and address
@@ -53,6 +55,7 @@ KINDS_OF_ONE = frozenset(
     {
         Kind.BEST,
         Kind.LATEST,
+        Kind.ADJUSTMENT,
         Kind.GENERATION,
         Kind.AGENT,
         Kind.ERASURE,
@@ -68,6 +71,7 @@ COUNTER_KINDS = frozenset({Kind.UP, Kind.DOWN})
 # Kinds of which a member's total is kept with every change: see total.py.
 TALLIED_KINDS = COUNTER_KINDS | {
     Kind.COMPENSATION,
+    Kind.ADJUSTMENT,
     Kind.FLAG,
     Kind.RESULT,
     Kind.RETRACTION,

@@ -6,6 +6,7 @@ cells, and `total_of` is the definition that every way of keeping it has to agre
 
     cells                  score                               time reached
     + and - slots, compensations   sum of + minus sum of - minus compensations counter.py
+    an adjustment          adds its offset to the counters     its own, if it is later
     flags                  how many actors are present         none
     results                of those that stand: result.py      result.py
     registers              harmonic sum: hyperloglog.py        how many registers are empty
@@ -19,6 +20,7 @@ from functools import partial
 from typing import NamedTuple
 
 from agent.crdt import hyperloglog, result
+from agent.crdt.adjustment import Action, adjustment_in
 from agent.crdt.cell import Value
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.limits import INT64_MAX, INT64_MIN
@@ -28,6 +30,8 @@ _UP, _DOWN, _VOID, _FLAG = int(Kind.UP), int(Kind.DOWN), int(Kind.COMPENSATION),
 _HLL, _RESULT, _RETRACTION = int(Kind.HLL), int(Kind.RESULT), int(Kind.RETRACTION)
 NEVER_MS = -(2**63)
 """The time reached of totals that have none."""
+REMOVED_FLAG = 2**40
+"""Added to `Total.slots` while a removal hides the member at score 0."""
 
 
 class Total(NamedTuple):
@@ -57,15 +61,20 @@ def saturated(score: int) -> int:
 
 
 def contribution(kind: int, value: Value) -> Total:
-    """The total of one counter slot, one compensation or one flag alone."""
+    """The total of a single counter slot, compensation, flag or adjustment."""
     if kind == _UP:
         return total_with((value[0], value[1], value[0] > 0, 1))
     if kind == _DOWN:
         return total_with((-value[0], value[1], False, 1))
     if kind == _VOID:
         return total_with((value[1] - value[0], NEVER_MS, False, 2))
-    assert kind == _FLAG, kind
-    return total_with((value[0] & 1, NEVER_MS, False, 2))
+    if kind == _FLAG:
+        return total_with((value[0] & 1, NEVER_MS, False, 2))
+    assert kind == Kind.ADJUSTMENT, kind
+    if (adjustment := adjustment_in(value)) is None:
+        return more_cells(None, 1)
+    reached_ms, flag = adjustment.reached_ms, REMOVED_FLAG * (adjustment.action is Action.REMOVED)
+    return total_with((adjustment.offset, reached_ms, reached_ms != NEVER_MS, 2 + flag))
 
 
 def combine(one: Total | None, two: Total) -> Total:
@@ -95,6 +104,26 @@ def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Tota
         score = more.score - contribution(kind, old).score
         more = total_with((score, more.reached_ms, more.rose, 0))
     return combine(total, more)
+
+
+def with_adjustment(
+    total: Total | None,
+    old: Value | None,
+    new: Value,
+    counters: Callable[[], Iterable[tuple[bytes, Value]]],
+) -> Total:
+    """The total after an adjustment replaced `old`.
+
+    `counters` returns the member's counter slots. It is only called if the time reached moves back.
+    """
+    added = contribution(Kind.ADJUSTMENT, new)
+    if total is None or old is None:
+        return combine(total, added)
+    gone, timed = contribution(Kind.ADJUSTMENT, old), total
+    if added.reached_ms < gone.reached_ms == total.reached_ms:
+        timed = total_of(counters()) or _NOTHING
+    rest = Total(total.score - gone.score, timed.reached_ms, timed.rose, total.slots - gone.slots)
+    return combine(rest, added)
 
 
 def with_registers(total: Total | None, before: bytes, after: bytes, *, new: bool) -> Total:

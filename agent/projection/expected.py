@@ -12,10 +12,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
-from agent.boards.catalog import BoardWindow, Catalog
+from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Standing
+from agent.boards.rules.best_latest import Register
 from agent.boards.score_encoding import ScoreEncoding
+from agent.crdt.adjustment import ADJUSTMENT_KINDS, ADJUSTMENT_SLOT, adjustment_in
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
@@ -87,7 +89,7 @@ def read_changes(snapshot: SqliteSnapshot, after: int, limit: int, catalog: Cata
     newest_lsn = to if len(entries) == limit else snapshot.newest_lsn
     head = newest_lsn == snapshot.newest_lsn
     vv = snapshot.vv if head else {}
-    changes = changes_of(entries, after, newest_lsn, vv, catalog)
+    changes = changes_of(entries, after, newest_lsn, vv, catalog, snapshot)
     return replace(changes, to=newest_lsn, head=head)
 
 
@@ -97,6 +99,7 @@ def changes_of(
     newest_lsn: int,
     vv: VersionVector,
     catalog: Catalog,
+    snapshot: SqliteSnapshot | None = None,
 ) -> Changes:
     """As `changes_in`, for a reader that is behind and reads entries from the store.
 
@@ -115,13 +118,18 @@ def changes_of(
             if row[2][0] in TALLIED_KINDS:
                 totals[row[:2]] = total
     head = to == newest_lsn
-    changes = changes_in([Batch(after, rows, totals, frozenset())], to, vv if head else {}, catalog)
+    batch = Batch(after, rows, totals, frozenset())
+    changes = changes_in([batch], to, vv if head else {}, catalog, snapshot)
     assert changes is not None
     return replace(changes, head=head)
 
 
 def changes_in(
-    batches: Iterable[Batch], to: int, vv: VersionVector, catalog: Catalog
+    batches: Iterable[Batch],
+    to: int,
+    vv: VersionVector,
+    catalog: Catalog,
+    snapshot: SqliteSnapshot | None = None,
 ) -> Changes | None:
     """What finished batches, up to the head of the log at lsn `to`, change in Redis.
 
@@ -129,7 +137,8 @@ def changes_in(
     or to a board whose definition comes later in the log and then has the board filled. Computed
     windows, and buckets that are no window themselves, are left out too.
 
-    Returns None if a row was logged again without its total, which then only the store has.
+    Returns None if a row was logged again without its total, which then only the store has; or if
+    `snapshot` is missing and a register may have an adjustment beside it.
     """
     by_space: defaultdict[bytes, list[Row]] = defaultdict(list)
     own: list[Row] = []
@@ -147,7 +156,16 @@ def changes_in(
             continue
         rule, encoding = placed.board.scoring, placed.encoding
         kinds, limit = rule.kinds, encoding.score_limit
-        for member, row in {row[1]: row for row in rows if row[2][0] in kinds}.items():
+        changed = {row[1]: row for row in rows if row[2][0] in kinds}
+        if rule.register is not None and (
+            placed.board.has_adjusted_registers
+            or not ADJUSTMENT_KINDS.isdisjoint([row[2][0] for row in rows])
+        ):
+            if snapshot is None:
+                return None
+            members += read_projected(snapshot, [(placed, [*changed])])
+            continue
+        for member, row in changed.items():
             if rule.register is not None:
                 standing: Standing | None = rule.standing_in(row[3:6])
             elif (owner := (space, member)) in totals:
@@ -183,7 +201,7 @@ def read_members(
     counters: list[bytes] = []
     name = placed.board.name
     limit, composite, counting = encoding.score_limit, encoding.composite, name == COUNTERS
-    kinds = rule.kinds if rule.plain_total else frozenset[Kind]()
+    kinds = rule.kinds - ADJUSTMENT_KINDS if rule.plain_total else frozenset[Kind]()
     clamped, hides = 0, policy_of(snapshot.state).hides
     for member, slots in members:
         if len(slots) == 1 and (kind := slots[0][0][0]) in kinds:  # the most frequent case
@@ -248,6 +266,8 @@ def read_standings(
     """The standings of members in a window that is not computed."""
     rule = placed.board.scoring
     keys = [(placed.space, member) for member in members]
+    if isinstance(rule, Register) and _current_board(snapshot, placed).has_adjusted_registers:
+        return _read_adjusted(snapshot, rule, keys)
     if rule.register is not None:
         slot = slot_of_one(rule.register)
         values = snapshot.values_of((*key, slot) for key in keys)
@@ -255,6 +275,28 @@ def read_standings(
         return [None if value is None else rule.standing_in(value) for value in stored]
     totals = snapshot.totals_of(keys)
     return [rule.standing(totals.get(key)) for key in keys]
+
+
+def _current_board(snapshot: SqliteSnapshot, placed: BoardWindow) -> Board:
+    """The window's board as of a snapshot, which may have more markers than `placed` knows."""
+    return snapshot.state.catalog.find(placed.board.name) or placed.board
+
+
+def _read_adjusted(
+    snapshot: SqliteSnapshot, rule: Register, owners: Sequence[MemberKey]
+) -> list[Standing | None]:
+    slots = (ADJUSTMENT_SLOT, slot_of_one(rule.register))
+    values = snapshot.values_of((*owner, slot) for owner in owners for slot in slots)
+    adjustments = (
+        (owner, adjustment_in(values.get((*owner, ADJUSTMENT_SLOT)))) for owner in owners
+    )
+    values |= snapshot.values_of(
+        (*owner, each.since_slot) for owner, each in adjustments if each and each.is_correction
+    )
+    cells: dict[MemberKey, dict[bytes, Value]] = {owner: {} for owner in owners}
+    for key, value in values.items():
+        cells[key[:2]][key[2]] = value
+    return [rule.standing_from(cells[owner].get) for owner in owners]
 
 
 def read_projected(
@@ -278,7 +320,7 @@ def count_scanned(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
 def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
     """How many members a window's sorted set should have."""
     space, state = placed.space, snapshot.state
-    if placed.board.scoring.selective:
+    if placed.board.scoring.selective or _current_board(snapshot, placed).has_removals:
         return _count_scored(snapshot, placed)
     if placed.definition.results:
         count = snapshot.count_totals(space, NEVER_MS)

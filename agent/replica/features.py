@@ -8,9 +8,10 @@ record, including the URL, is limited to BODY_BYTES_MAX.
 from __future__ import annotations
 
 OMISSION_MARKS = "omissions"  # reports a certificate that omits a writer as a conflict
+CORRECTIONS = "corrections"  # set, removed and imported scores
 DECIMALS = "decimals"
 COLUMNS = "columns"
 BEST_OF = "best_of"
 CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 
-FEATURES = frozenset({OMISSION_MARKS, DECIMALS, COLUMNS, BEST_OF, CALENDARS})
+FEATURES = frozenset({OMISSION_MARKS, CORRECTIONS, DECIMALS, COLUMNS, BEST_OF, CALENDARS})

@@ -209,9 +209,11 @@ def _closed(state: State, space: bytes) -> BoardWindow | None:
 
 def _added(placed: BoardWindow, space: bytes, outcome: Outcome, loaded: WorkingSet) -> int | None:
     rule = placed.board.scoring
-    if rule.sketched:
+    if rule.sketched or (rule.register is not None and placed.board.has_adjusted_registers):
         return None
     rows = {row[:2]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}
+    if rule.register is not None and any(row.slot[0] != rule.register for row in rows.values()):
+        return None  # repair can deliver an adjustment before its marker
     added = 0
     for (_, member), row in rows.items():
         before, after = _change(rule, row, outcome, loaded)

@@ -16,7 +16,7 @@ from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
-from agent.crdt.cell import MemberKey, Row, row_of
+from agent.crdt.cell import MemberKey, Row, Value, row_of
 from agent.crdt.idempotency_record import Effect, space_of
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
@@ -35,6 +35,7 @@ from agent.crdt.total import (
     Total,
     grown,
     more_cells,
+    with_adjustment,
     with_registers,
     with_result,
 )
@@ -161,8 +162,18 @@ class Join:
         elif kind in (Kind.RESULT, Kind.RETRACTION):
             self._results.pop(owner, None)
             batch.totals[owner] = read_results(batch, owner).total()
+        elif kind == Kind.ADJUSTMENT:
+            batch.totals[owner] = with_adjustment(total, old, row[3:6], lambda: self._slots(owner))
         else:
             batch.totals[owner] = grown(total, kind, old, row[3:6])
+
+    def _slots(self, owner: MemberKey) -> list[tuple[bytes, Value]]:
+        """A member's counter slots, including this batch's changes."""
+        batch = self.batch
+        rows = [*batch.rows_of((*owner, _UP)), *batch.rows_of((*owner, _DOWN))]
+        if owner in batch.totals:
+            rows += [row for row in batch.rows.values() if row[:2] == owner]
+        return [*{row.slot: row.value for row in rows if row.slot[0] in COUNTER_KINDS}.items()]
 
     def _with_best_result(self, row: Row, *, retracted: bool) -> Total | None:
         """The total with a new `best_of` result. The member's other results are read once."""

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from agent.boards.rules.base import Note, ReadSet
+from agent.boards.rules.base import Note, ReadSet, Standing
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import EntryError, Refused
@@ -39,7 +39,37 @@ class Merged:
     changed: int
 
 
-Answer: TypeAlias = Written | bool | Merged | Refused
+@dataclass(frozen=True, slots=True)
+class Corrected:
+    """Answer to Correct: the member's standing per window, before and after."""
+
+    changed: bool
+    at_ms: int
+    previous: Mapping[str, Standing | None]
+    current: Mapping[str, Standing | None]
+
+
+@dataclass(slots=True)
+class Imported:
+    """Answer to ImportScores and ImportResults: rows per outcome, and per closed window."""
+
+    imported: int = 0
+    unchanged: int = 0
+    superseded: int = 0
+    closed: dict[str, int] = field(default_factory=dict)
+    refused: list[EntryError] = field(default_factory=list)
+
+    def add(self, other: Imported) -> None:
+        """Include the outcome of further rows."""
+        self.imported += other.imported
+        self.unchanged += other.unchanged
+        self.superseded += other.superseded
+        self.refused += other.refused
+        for window, rows in other.closed.items():
+            self.closed[window] = self.closed.get(window, 0) + rows
+
+
+Answer: TypeAlias = Written | Corrected | Imported | bool | Merged | Refused
 """A bool: whether anything changed."""
 
 

@@ -16,10 +16,11 @@ from typing import NamedTuple, NoReturn, Protocol, TypeAlias
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
+from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
-from agent.crdt.total import ResultTotal, Total, saturated, total_of
+from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, total_of
 from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
     EntryError,
@@ -65,11 +66,15 @@ class CountedBoard:
     """What counting needs to know of a board.
 
     counted: the series that entries are counted in; those of windows come first, in their order.
+    has_adjusted_registers: whether a `best` or `latest` score was ever corrected or imported.
+    has_removals: whether a score was ever removed.
     """
 
     name: str
     generation: int
     counted: tuple[CountedSeries, ...]
+    has_adjusted_registers: bool = field(default=False, kw_only=True)
+    has_removals: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +314,7 @@ class Part(NamedTuple):
     amount: what it adds to the score; None where it does not add up by itself.
     at_ms: when it rose, was reached, or happened; None where the cell does not say.
     name: the key, or the actor.
+    reason: of a correction.
     """
 
     kind: str
@@ -316,6 +322,7 @@ class Part(NamedTuple):
     amount: int | None
     at_ms: int | None
     name: str | None = None
+    reason: str | None = None
 
 
 class ScoringRule:
@@ -336,6 +343,7 @@ class ScoringRule:
     rounded: whether scores are counts that people show in short, such as 1.2K.
     selective: whether a member's total alone says if it has a score, so that to know how many have
         one, all are read.
+    adjustable: whether scores can be set, removed and imported.
     keeps_actors: whether the actors behind a member's score are kept by name.
     unranked: why a member with entries may have no score; empty: it always has one.
     kept: the rule in its place on a board that keeps its results; None: it can't keep them.
@@ -354,6 +362,7 @@ class ScoringRule:
     estimated = False
     rounded = False
     selective = False
+    adjustable = False
     keeps_actors = False
     unranked = ""
     kept: type[ScoringRule] | None = None
@@ -421,7 +430,9 @@ class ScoringRule:
 
     def standing(self, total: Total | None) -> Standing | None:
         """The standing of a member from its total; None: it has none."""
-        return None if total is None else _standing_of((saturated(total[0]), total[1], b""))
+        if total is None or (not total[0] and total[3] >= REMOVED_FLAG):
+            return None
+        return _standing_of((saturated(total[0]), total[1], b""))
 
     def standing_in(self, value: Value) -> Standing:
         """The standing in a member's register."""
@@ -433,9 +444,7 @@ class ScoringRule:
         None where no cell counts by this rule. Cells of other kinds are passed over.
         """
         mine = [(slot, value) for slot, value in slots if slot[0] in self.kinds]
-        if self.register is None:
-            return None if self.sketched else self.standing(total_of(mine))
-        return self.standing_in(mine[0][1]) if mine else None
+        return None if self.sketched else self.standing(total_of(mine))
 
     def top(
         self,
@@ -448,7 +457,7 @@ class ScoringRule:
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
         """One member's cells in the buckets of a sliding window, as one window's."""
-        return [cell for bucket in buckets for cell in bucket]
+        return [cell for bucket in buckets for cell in bucket if cell[0] != ADJUSTMENT_SLOT]
 
     # --- explaining a score ----------------------------------------------------------------
 

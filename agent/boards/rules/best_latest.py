@@ -5,33 +5,50 @@ An entry is idempotent by itself: a key is accepted, not remembered, and never a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
 
+from agent.boards.rules.adjusted import adjustment_parts, standing_set_by
 from agent.boards.rules.base import (
     NOT_NEGATIVE,
+    CountedBoard,
     Counting,
     Note,
     Part,
+    ReadSet,
     ScoringRule,
     Settings,
     Slots,
     Standing,
+    Writer,
     refuse_fields,
     strongest,
 )
 from agent.boards.rules.kept_results import KeptResults
 from agent.crdt import body, hybrid_clock
-from agent.crdt.cell import Row, Value, join
+from agent.crdt.adjustment import ADJUSTMENT_KINDS, ADJUSTMENT_SLOT, Adjustment, adjustment_in
+from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX
+
+ValueOf: TypeAlias = Callable[[bytes], Value | None]
+"""Looks up one member's cells by slot."""
 
 
 class Register(ScoringRule):
     """A rule by which one cell holds a member's score."""
 
     register: Kind
+    adjustable = True
+
+    def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
+        """The members' registers and, if the board has any, their adjustments."""
+        reads = super().reads(board, entries, writer)
+        if board.has_adjusted_registers:
+            reads.cells |= {(space, member, ADJUSTMENT_SLOT) for space, member, _ in reads.cells}
+        return reads
 
     def value(
         self, counting: Counting, current: Value | None, score: int, at_ms: int | None, data: bytes
@@ -57,21 +74,78 @@ class Register(ScoringRule):
             value = join(current, own)
             if value is not current:
                 effect.values[key] = value
-            elif value != own and route.shown:
+            if not route.shown:
+                continue
+            if counting.board.has_adjusted_registers:
+                standing = self._count_adjusted(counting, key, own, at_ms, retry=own == current)
+                wins = standing == self.standing_in(own)
+            else:
+                standing, wins = self.standing_in(value), value == own
+            if not wins:
                 superseded.append(route.window)
-            if route.shown:
-                scores[route.window] = self.standing_in(value).score
+            if standing is not None:
+                scores[route.window] = standing.score
         if superseded:
             note = effect.notes.get(place, Note())
             effect.notes[place] = note._replace(superseded=tuple(superseded))
         return scores
 
+    def _count_adjusted(
+        self, counting: Counting, key: Key, own: Value, at_ms: int | None, *, retry: bool
+    ) -> Standing | None:
+        """Record an entry that follows its member's correction; return the member's standing."""
+
+        def value_of(slot: bytes) -> Value | None:
+            return counting.value((key[0], key[1], slot))
+
+        known = adjustment_in(value_of(ADJUSTMENT_SLOT))
+        if (
+            known
+            and known.is_correction
+            and (at_ms is None or (at_ms >= known.at_ms and not retry))
+        ):
+            since = value_of(known.since_slot)
+            if since is None or own > since:
+                counting.effect.values[key[0], key[1], known.since_slot] = own
+        return self.standing_from(value_of)
+
+    def standing_of(self, slots: Iterable[tuple[bytes, Value]]) -> Standing | None:
+        """The standing of a member from all of its cells."""
+        return self.standing_from(dict(slots).get)
+
+    def standing_from(self, value_of: ValueOf) -> Standing | None:
+        """The standing of a member, reading only the cells that decide it."""
+        if adjustment := adjustment_in(value_of(ADJUSTMENT_SLOT)):
+            return self.adjusted(adjustment, value_of)
+        value = value_of(self.register.to_bytes())
+        return None if value is None else self.standing_in(value)
+
+    def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
+        """The standing of a member that has an adjustment."""
+        raise NotImplementedError
+
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
         """The greatest value of the register in the buckets of a sliding window."""
-        return strongest(buckets, lambda one, other: one > other)
+        cells = strongest(buckets, lambda one, other: one > other)
+        return [cell for cell in cells if cell[0][0] == self.register]
+
+    def parts(self, rows: Iterable[Row]) -> list[Part]:
+        """The registers and the adjustment; entries that a correction overrode are marked."""
+        cells = [row for row in rows if row.slot[0] in self.kinds]
+        values = {row.slot: row.value for row in cells}
+        known = adjustment_in(values.get(ADJUSTMENT_SLOT))
+        if known is None or not known.is_correction:
+            return super().parts(cells)
+        standing, parts = self.standing_from(values.get), list[Part]()
+        for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
+            counts = row.slot == ADJUSTMENT_SLOT or self.standing_in(row.value) == standing
+            parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]
+        return parts
 
     def part(self, row: Row) -> Sequence[Part]:
         """The score in a register, and who wrote it."""
+        if row.slot == ADJUSTMENT_SLOT:
+            return adjustment_parts(row, additive=False)
         score, reached_ms, _ = self.standing_in(row.value)
         return [Part(self.name, row.inc, score, reached_ms)]
 
@@ -102,7 +176,7 @@ class Best(Register):
 
     name = "best"
     options = frozenset({"results", "decimals", "columns"})
-    kinds = frozenset({Kind.BEST})
+    kinds = ADJUSTMENT_KINDS | {Kind.BEST}
     register = Kind.BEST
     kept = KeptBest
     default_range = NOT_NEGATIVE
@@ -119,6 +193,18 @@ class Best(Register):
         major, minor, data = value
         return Standing(-major if self.settings.low else major, -minor, data)
 
+    def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
+        """The better of the adjustment and the entries that it does not override."""
+        value = value_of(
+            adjustment.since_slot if adjustment.is_correction else Kind.BEST.to_bytes()
+        )
+        base, sign = standing_set_by(adjustment), -1 if self.settings.low else 1
+        if value is None or (
+            base is not None and (sign * base.score, -base.reached_ms) > value[:2]
+        ):
+            return base
+        return self.standing_in(value)
+
 
 class Latest(Register):
     """The newest score of a member.
@@ -130,7 +216,7 @@ class Latest(Register):
 
     name = "latest"
     options = frozenset({"decimals", "columns"})
-    kinds = frozenset({Kind.LATEST})
+    kinds = ADJUSTMENT_KINDS | {Kind.LATEST}
     register = Kind.LATEST
 
     def value(
@@ -147,6 +233,15 @@ class Latest(Register):
     def standing_in(self, value: Value) -> Standing:
         """The newest score, and its time."""
         return Standing(value[1], hybrid_clock.ms_of(value[0]), value[2])
+
+    def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
+        """The newest entry that the adjustment does not override, or else the adjustment."""
+        value = value_of(Kind.LATEST.to_bytes())
+        if adjustment.is_correction and (
+            value is None or hybrid_clock.ms_of(value[0]) <= adjustment.at_ms
+        ):
+            value = value_of(adjustment.since_slot)
+        return standing_set_by(adjustment) if value is None else self.standing_in(value)
 
 
 def score_in(entry: Entry, rule: ScoringRule) -> int:

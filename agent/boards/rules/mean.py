@@ -129,6 +129,7 @@ class Mean(_Average, Sum):
 
     options = frozenset({"results", "key_retention", "min_entries", "decimals", "best_of"})
     kept = KeptMean
+    adjustable = False
 
     def count(self, counting: Counting) -> None:
         """Add up a group of entries, and how many they are."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
+from agent.boards.rules.adjusted import adjustment_parts, restore_removed
 from agent.boards.rules.base import (
     Cells,
     CountedBoard,
@@ -34,7 +35,7 @@ from agent.crdt import counter, hybrid_clock, idempotency_record, result
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord, effect_of, record_of
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_replica
-from agent.crdt.total import Total, grown, saturated
+from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated
 from agent.entry import (
     Entry,
     Score,
@@ -85,7 +86,8 @@ class Sum(ScoringRule):
 
     name = "sum"
     options = frozenset({"grow_only", "results", "key_retention", "decimals", "columns", "best_of"})
-    kinds = COUNTER_KINDS | {Kind.COMPENSATION}
+    kinds = COUNTER_KINDS | {Kind.COMPENSATION, Kind.ADJUSTMENT}
+    adjustable = True
     plain_total = True
     kept = KeptSum
 
@@ -145,6 +147,8 @@ class Sum(ScoringRule):
     def part(self, row: Row) -> Sequence[Part]:
         """What one incarnation added or took away, or what was taken out of it."""
         slot, (major, minor, _) = row.slot, row.value
+        if slot[0] == Kind.ADJUSTMENT:
+            return adjustment_parts(row, additive=True)
         if slot[0] != Kind.COMPENSATION:
             up = slot[0] == Kind.UP
             word, amount = ("added", major) if up else ("taken away", -major)
@@ -259,6 +263,10 @@ class SumCounting:
             except Refused as error:
                 counting.refuse(place, error)
         self._settle()
+        if self._board.has_removals and any(
+            count.total and count.total[3] >= REMOVED_FLAG for count in self._counters.values()
+        ):
+            restore_removed(counting)
 
     def _settle(self) -> None:
         """Write the changed slots and totals into the effect."""

@@ -1,0 +1,56 @@
+"""How corrections and imports combine with entries.
+
+    concurrent pair           sum                   best                latest
+    correction, entry         the entry adds        the correction      the later `at`
+    import, entry             the entry adds        the better score    the entry
+    correction, correction    the greater (`at`, key) on every board
+    correction, its retry     the first acceptance on every board
+    correction, import        the correction on every board
+    import, import            the later import on every board
+
+Entries always write their usual cells as well, so sliding windows never see an adjustment.
+"""
+
+from __future__ import annotations
+
+from agent.boards.rules.base import Counting, Part, Standing
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
+from agent.crdt.cell import Row
+from agent.crdt.total import NEVER_MS, REMOVED_FLAG, with_adjustment
+
+
+def standing_set_by(adjustment: Adjustment) -> Standing | None:
+    """The standing that an adjustment alone gives a member."""
+    return None if adjustment.target is None else Standing(adjustment.score, adjustment.reached_ms)
+
+
+def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
+    """Explain an adjustment. On additive boards its amount is the offset."""
+    adjustment = adjustment_in(row.value)
+    if adjustment is None:
+        return []
+    kind = "removed" if adjustment.target is None else adjustment.action.name.lower()
+    amount = adjustment.offset if additive else adjustment.target
+    at_ms = adjustment.at_ms if adjustment.reached_ms == NEVER_MS else adjustment.reached_ms
+    key = adjustment.key.decode(errors="replace")
+    return [Part(kind, row.inc, amount, at_ms, key or None, adjustment.reason or None)]
+
+
+def restore_removed(counting: Counting) -> None:
+    """Show removed members of a `sum` board again once an entry has counted, even at score 0."""
+    effect = counting.effect
+    routed = counting.writer.routed(counting.board, counting.group.entries)
+    for place, (_, member, routes) in enumerate(routed):
+        note = effect.notes.get(place)
+        if not effect.scores[place] or (note is not None and note.counted_ms is not None):
+            continue
+        for route in routes.open:
+            owner = (route.space, member)
+            total = counting.total(owner)
+            if total is None or total.slots < REMOVED_FLAG:
+                continue
+            old = counting.value((*owner, ADJUSTMENT_SLOT))
+            if removal := adjustment_in(old):
+                new = removal._replace(action=Action.RETURNED).pack()
+                effect.values[*owner, ADJUSTMENT_SLOT] = new
+                effect.totals[owner] = with_adjustment(total, old, new, tuple)

@@ -1,0 +1,101 @@
+"""Adjustments: one last-writer-wins register per member and window for corrections and imports.
+
+    O           import       (0, time of the import, body)
+    O           correction   (1, `at`, body)
+    N at key    the best or latest entry since that correction, in the format of M or L
+
+    body = key | NUL | inverted acceptance time | offset | score | time reached | action | reason
+
+The greater value wins. So any correction beats any import, corrections are ordered by `at` and then
+by key, and of two acceptances of one correction the earlier one wins.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from struct import Struct
+from typing import NamedTuple
+
+from agent.crdt.cell import Value
+from agent.crdt.slot import Kind, slot_of_one
+from agent.limits import INT64_MAX
+
+ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
+ADJUSTMENT_KINDS = frozenset({Kind.ADJUSTMENT, Kind.SINCE_CORRECTION})
+OFFSET_MAX = 2**62
+
+# Permanent markers among a board's definition cells. They precede the first such adjustment in
+# every log, so boards without them skip the extra reads.
+REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
+REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
+MARKED: Value = (1, 0, b"")
+
+_NUMBERS = Struct(">QqqqB")
+
+
+class Action(IntEnum):
+    """What an adjustment does. On `sum` boards, the next entry turns REMOVED into RETURNED."""
+
+    IMPORTED = 0
+    SET = 1
+    REMOVED = 2
+    RETURNED = 3
+
+
+_ACTIONS = tuple(Action)
+
+
+class Adjustment(NamedTuple):
+    """A decoded adjustment.
+
+    score: the requested score; 0 for a removal.
+    offset: what it adds to the counters of a `sum` board.
+    reached_ms: the time that breaks ties; `NEVER_MS` for an undated import.
+    key: contains no NUL.
+    """
+
+    action: Action
+    at_ms: int
+    score: int
+    offset: int
+    reached_ms: int
+    key: bytes = b""
+    accepted_ms: int = 0
+    reason: str = ""
+
+    @property
+    def is_correction(self) -> bool:
+        """Whether it sets or removes a score, as opposed to importing one."""
+        return self.action is not Action.IMPORTED
+
+    @property
+    def target(self) -> int | None:
+        """The requested score; None for a removal."""
+        return None if self.action >= Action.REMOVED else self.score
+
+    @property
+    def since_slot(self) -> bytes:
+        """The register for entries accepted by agents that know this correction."""
+        return bytes([Kind.SINCE_CORRECTION]) + self.at_ms.to_bytes(8, signed=True) + self.key
+
+    def pack(self) -> Value:
+        """Encode it as a cell value."""
+        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason = self
+        numbers = _NUMBERS.pack(INT64_MAX - accepted_ms, offset, score, reached_ms, action)
+        return (int(self.is_correction), at_ms, key + b"\0" + numbers + reason.encode())
+
+
+def adjustment_in(value: Value | None) -> Adjustment | None:
+    """Decode a cell value; None if it is absent or malformed."""
+    if value is None:
+        return None
+    key, _, rest = value[2].partition(b"\0")
+    if len(rest) < _NUMBERS.size:
+        return None
+    inverted_ms, offset, score, reached_ms, action = _NUMBERS.unpack_from(rest)
+    if action >= len(_ACTIONS) or bool(action) != value[0]:
+        return None
+    reason = rest[_NUMBERS.size :].decode(errors="replace")
+    return Adjustment(
+        _ACTIONS[action], value[1], score, offset, reached_ms, key, INT64_MAX - inverted_ms, reason
+    )

@@ -1,0 +1,231 @@
+"""Corrections: set or remove a member's score. See agent/boards/rules/adjusted.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from agent.boards.catalog import Board
+from agent.boards.definition import COUNTERS
+from agent.boards.rules.base import Standing
+from agent.boards.rules.best_latest import Register
+from agent.boards.windows.routing import Route
+from agent.crdt.adjustment import (
+    ADJUSTMENT_SLOT,
+    MARKED,
+    OFFSET_MAX,
+    REGISTERS_MARKER,
+    REMOVALS_MARKER,
+    Action,
+    Adjustment,
+    adjustment_in,
+)
+from agent.crdt.cell import MemberKey
+from agent.crdt.slot import Kind
+from agent.crdt.space import BOARDS_SPACE
+from agent.entry import Score, check_in_path
+from agent.errors import Conflict, Malformed, MemberErased, OutOfRange
+from agent.replica.features import CORRECTIONS
+from agent.replica.join import Join
+from agent.replica.operation import Corrected, Operation
+from agent.replica.state import State
+from agent.replica.write_batch import WriteBatch
+
+
+@dataclass(frozen=True, slots=True)
+class Correct(Operation):
+    """Set a member's score, or remove it if `score` is None.
+
+    window: a name or ID. By default a removal covers all open windows that began by `at_ms`, and a
+        new score those that contain `at_ms`.
+    at_ms: None orders it after everything that this agent knows.
+    """
+
+    board: str
+    member: bytes
+    score: Score | None
+    window: str | None = None
+    at_ms: int | None = None
+    key: bytes = b""
+    reason: str = ""
+
+    from_client = True
+
+    def apply(self, batch: WriteBatch) -> Corrected:
+        """Write the correction to each window in which it is the newest."""
+        board = adjustable_board(batch.state, self.board)
+        check_member(batch, self.member)
+        target = None if self.score is None else stored_score(board, self.score)
+        owners = {route.window: (route.space, self.member) for route in self._routes(batch, board)}
+        previous = {window: _standing(batch, board, owner) for window, owner in owners.items()}
+        at_ms = self.at_ms
+        if at_ms is None:
+            at_ms = max(_next_ms(batch, board, owner) for owner in owners.values())
+        action, score = Action.REMOVED if target is None else Action.SET, target or 0
+        correction = Adjustment(action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason)
+        writes = [
+            (owner, correction._replace(offset=_offset(batch, board, owner, score)))
+            for owner in owners.values()
+            if _replaces(correction, _known(batch, owner))
+        ]
+        if writes:
+            mark_board(batch, board, removal=target is None)
+        for owner, adjustment in writes:
+            if self.at_ms is not None:
+                _keep_later_entry(batch, board, owner, adjustment)
+            write_adjustment(batch, owner, adjustment)
+        current = {window: _standing(batch, board, owner) for window, owner in owners.items()}
+        return Corrected(bool(writes), at_ms, previous, current)
+
+    def _routes(self, batch: WriteBatch, board: Board) -> list[Route]:
+        at_ms = batch.now_ms if self.at_ms is None else self.at_ms
+        if self.window is not None or not any(counted.shown for counted in board.counted):
+            return [open_route(batch, board, self.window, at_ms)]
+        times = [at_ms]
+        if self.score is None:
+            times += _starts_in_grace(board, batch.now_ms, at_ms)
+        routing = batch.writer().routing(board)
+        routes = [route for ms in times for route in routing.at(ms).open if route.shown]
+        if not routes:
+            raise OutOfRange("window_closed", "no window is open at this time", field="at")
+        return routes
+
+
+def _starts_in_grace(board: Board, now_ms: int, at_ms: int) -> Iterator[int]:
+    """The start of each window that ended by `at_ms` and is still in its grace period."""
+    for series in (counted.series for counted in board.counted if not counted.series.endless):
+        window = series.named(series.name, at_ms)
+        while window is not None and series.closes_ms(window) > now_ms:
+            if window.end_ms <= at_ms:
+                yield window.start_ms
+            window = series.before(window)
+
+
+def _known(batch: WriteBatch, owner: MemberKey) -> Adjustment | None:
+    return adjustment_in(batch.value((*owner, ADJUSTMENT_SLOT)))
+
+
+def _standing(batch: WriteBatch, board: Board, owner: MemberKey) -> Standing | None:
+    rule = board.scoring
+    if isinstance(rule, Register):
+        return rule.standing_from(lambda slot: batch.value((*owner, slot)))
+    return rule.standing(batch.total(owner))
+
+
+def _next_ms(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
+    """The earliest time, from now, at which a correction overrides the member's score."""
+    times = [batch.now_ms]
+    if (known := _known(batch, owner)) and known.is_correction:
+        times.append(known.at_ms + 1)
+    if board.scoring.register is Kind.LATEST and (standing := _standing(batch, board, owner)):
+        times.append(standing.reached_ms)
+    return max(times)
+
+
+def _replaces(correction: Adjustment, known: Adjustment | None) -> bool:
+    if known is None or not known.is_correction:
+        return True
+    order, known_order = (correction.at_ms, correction.key), (known.at_ms, known.key)
+    if order == known_order and correction.target != known.target:
+        raise Conflict(
+            "key_conflict",
+            "a different correction already has this `at` and `key`",
+            field="key",
+            hint="send the same score in every retry, or use a later `at`",
+        )
+    return order > known_order
+
+
+def _offset(batch: WriteBatch, board: Board, owner: MemberKey, score: int) -> int:
+    """What takes the counters that this agent has seen to `score`."""
+    if board.scoring.register is not None:
+        return 0
+    total, known = batch.total(owner), _known(batch, owner)
+    offset = score - (total.score if total else 0) + (known.offset if known else 0)
+    if abs(offset) > OFFSET_MAX:
+        raise OutOfRange("out_of_range", "the current total is too large to correct", field="score")
+    return offset
+
+
+def _keep_later_entry(
+    batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
+) -> None:
+    """Keep a best score that is dated after a delayed correction."""
+    rule, known = board.scoring, _known(batch, owner)
+    if rule.register is Kind.BEST:
+        slot = known.since_slot if known and known.is_correction else bytes([Kind.BEST])
+        value, key = batch.value((*owner, slot)), (*owner, correction.since_slot)
+        if value is not None and rule.standing_in(value).reached_ms > correction.at_ms:
+            batch.write(key, max(value, batch.value(key) or value))
+
+
+def adjustable_board(state: State, name: str) -> Board:
+    """Return a board whose scores can be corrected and imported on this ring, or reject it."""
+    board = state.catalog.board(name)
+    if Kind.RESULT in board.scoring.kinds:
+        raise Malformed(
+            f"{name!r} computes its scores from stored results",
+            field="board",
+            hint="retract or import individual results instead",
+        )
+    if not board.scoring.adjustable or name == COUNTERS:
+        cause = "is built in" if name == COUNTERS else f"has rule {board.scoring.name!r}"
+        raise Malformed(
+            f"{name!r} {cause}, so its scores cannot be set, removed or imported",
+            field="board",
+            hint="define a board with rule 'sum', 'best' or 'latest'",
+        )
+    state.ring.require(CORRECTIONS)
+    return board
+
+
+def open_route(batch: WriteBatch, board: Board, text: str | None, at_ms: int) -> Route:
+    """Resolve a window name at `at_ms`, or a window ID. It must still accept entries."""
+    placed = board.place(board.resolve(text, at_ms))
+    if placed.slides:
+        raise Malformed(
+            f"{placed.window.id!r} is a sliding window, which is computed from entries only",
+            field="window",
+            hint="ban the member to hide it from sliding windows",
+        )
+    for route in batch.writer().routing(board).at(placed.window.start_ms).open:
+        if route.space == placed.space:
+            return route
+    raise OutOfRange(
+        "window_closed",
+        f"{placed.window.id!r} is not open",
+        field="window",
+        hint="a window accepts changes until its grace period ends",
+    )
+
+
+def check_member(batch: WriteBatch, member: bytes) -> None:
+    """Reject a name that was erased or that URL paths cannot carry."""
+    check_in_path(member, "member")
+    if batch.erased(member):
+        raise MemberErased("member")
+
+
+def stored_score(board: Board, score: Score) -> int:
+    """Validate an absolute score and convert it to the stored integer."""
+    stored = board.scoring.checked_score(score, "score")
+    if stored < 0 and board.scoring.settings.grow_only:
+        text = f"{score} is negative, but board {board.name!r} only grows"
+        raise OutOfRange("grow_only", text, field="score")
+    return stored
+
+
+def mark_board(batch: WriteBatch, board: Board, *, removal: bool) -> None:
+    """Write the markers that must precede an adjustment."""
+    for slot, needed in ((REGISTERS_MARKER, board.scoring.register), (REMOVALS_MARKER, removal)):
+        key = (BOARDS_SPACE, board.name.encode(), slot)
+        if needed and slot not in board.cells and batch.value(key) is None:
+            batch.write(key, MARKED)
+
+
+def write_adjustment(batch: WriteBatch, owner: MemberKey, adjustment: Adjustment) -> None:
+    """Replace a member's adjustment with a greater one, and update its total."""
+    key = (*owner, ADJUSTMENT_SLOT)
+    current = batch.row(key)
+    batch.write(key, adjustment.pack())
+    Join(batch).update_total(batch.rows[key], current)

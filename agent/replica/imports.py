@@ -1,0 +1,148 @@
+"""Imports of current scores and dated results. Repeating one, in any region, counts once."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+
+from agent.boards.catalog import Board
+from agent.boards.rules.base import Group, Note, ReadSet, count_each, errors_of
+from agent.boards.rules.best_latest import Register
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
+from agent.crdt.slot import Kind
+from agent.crdt.total import NEVER_MS
+from agent.entry import Entry, name_bytes, time_ms
+from agent.errors import Malformed, Refused
+from agent.replica.corrections import (
+    adjustable_board,
+    check_member,
+    mark_board,
+    open_route,
+    stored_score,
+    write_adjustment,
+)
+from agent.replica.entries import Write, take_effect
+from agent.replica.operation import Imported, Operation
+from agent.replica.state import State
+from agent.replica.write_batch import WriteBatch
+
+
+@dataclass(frozen=True, slots=True)
+class _Import(Operation):
+    """Rows for one board, each accepted or rejected on its own."""
+
+    group: Group
+    dry_run: bool
+
+    from_client = True
+
+    @property
+    def cost(self) -> int:
+        """The number of rows."""
+        return len(self.group.entries)
+
+
+@dataclass(frozen=True, slots=True)
+class ImportScores(_Import):
+    """Replace the imported score of members in one window."""
+
+    window: str
+
+    def _target(self, batch: WriteBatch) -> tuple[Board, bytes]:
+        board = adjustable_board(batch.state, self.group.board)
+        return board, open_route(batch, board, self.window, batch.now_ms).space
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """Each member's adjustment, total and register."""
+        try:
+            board, space = self._target(batch)
+        except Refused:  # `apply` reports it
+            return ReadSet()
+        owners = {(space, entry.member.encode(errors="replace")) for entry in self.group.entries}
+        slots = [bytes([kind]) for kind in (Kind.ADJUSTMENT, board.scoring.register) if kind]
+        return ReadSet({(*owner, slot) for owner in owners for slot in slots}, owners)
+
+    def apply(self, batch: WriteBatch) -> Imported:
+        """Import every valid row whose member has no correction."""
+        board, space = self._target(batch)
+        if not self.dry_run:
+            mark_board(batch, board, removal=False)
+        summary = Imported()
+        for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
+            try:
+                self._import(batch, board, space, entry, summary)
+            except Refused as error:
+                summary.refused += errors_of([(index, error)])
+        return summary
+
+    def _import(
+        self, batch: WriteBatch, board: Board, space: bytes, entry: Entry, summary: Imported
+    ) -> None:
+        assert entry.score is not None
+        rule, member = board.scoring, name_bytes(entry.member)
+        check_member(batch, member)
+        score = stored_score(board, entry.score)
+        reached_ms = NEVER_MS if entry.at is None else time_ms(entry.at, batch.now_ms)
+        known = adjustment_in(batch.value((space, member, ADJUSTMENT_SLOT)))
+        if known is not None and known.is_correction:
+            summary.superseded += 1
+            return
+        at_ms = batch.now_ms if known is None else max(batch.now_ms, known.at_ms + 1)
+        new = Adjustment(Action.IMPORTED, at_ms, score, 0 if rule.register else score, reached_ms)
+        if not self.dry_run:  # an unchanged row too: it must replace imports not yet received
+            write_adjustment(batch, (space, member), new)
+        if isinstance(rule, Register):
+            standing = rule.adjusted(new, lambda slot: batch.value((space, member, slot)))
+            if standing is not None and standing.score != score:
+                summary.superseded += 1
+                return
+        if known is not None and (known.score, known.reached_ms) == (score, reached_ms):
+            summary.unchanged += 1
+        else:
+            summary.imported += 1
+
+
+@dataclass(frozen=True, slots=True)
+class ImportResults(_Import):
+    """Count dated entries on a board whose entries are idempotent without expiring keys."""
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """What the entries read."""
+        return Write((self.group,)).reads(batch)
+
+    def apply(self, batch: WriteBatch) -> Imported:
+        """Count each valid result in those of its windows that are open."""
+        group, writer = self.group, batch.writer()
+        board = results_board(batch.state, group.board)
+        effect = count_each(board.scoring, board, group, batch, writer, batch.state.hlc)
+        if not self.dry_run:
+            take_effect(batch, effect)
+        summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
+        codes = {error.index: error.code for error in summary.refused}
+        changed = {member for _, member, _ in effect.values}
+        for place, (_, member, routes) in enumerate(writer.routed(board, group.entries)):
+            code, note = codes.get(group.indexes[place]), effect.notes.get(place) or Note()
+            if routes.closed and code in (None, "window_closed"):
+                closed.update(route.window for route in routes.closed if route.shown)
+            if code is not None:
+                continue
+            if note.superseded and len(note.superseded) == sum(r.shown for r in routes.open):
+                summary.superseded += 1
+            elif note.counted_ms is not None or member not in changed:
+                summary.unchanged += 1
+            else:
+                summary.imported += 1
+        summary.closed = dict(closed)
+        return summary
+
+
+def results_board(state: State, name: str) -> Board:
+    """Return a board into which results can be imported, or reject it."""
+    board = state.catalog.board(name)
+    if board.scoring.register is None and Kind.RESULT not in board.scoring.kinds:
+        raise Malformed(
+            f"{name!r} does not store results, so a repeated import would count twice",
+            field="board",
+            hint='import current scores, or define the board with "results": "keep"',
+        )
+    return board
