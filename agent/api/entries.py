@@ -134,7 +134,7 @@ async def write_entries_of_boards(call: Call) -> WriteAnswer:
     """
     data, media = await call.body(BATCH_BYTES_MAX)
     body = _board_entry_batch.decode(data, media)
-    _leave_data(body.entries, media)
+    leave_data(body.entries, media)
     take_header_key(call, None)
     by_board: dict[str, tuple[list[BoardEntry], list[int]]] = {}
     for index, entry in enumerate(body.entries):
@@ -165,14 +165,14 @@ def _one_or_many(data: bytes, media: str) -> Entry | EntryBatch:
     """
     if b"entries" not in data:
         entry = _entry.decode(data, media)
-        _leave_data((entry,), media)
+        leave_data((entry,), media)
         return entry
     try:
         batch = _entry_batch.parse(data, media)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         as_batch: Exception = error
     else:
-        _leave_data(batch.entries, media)
+        leave_data(batch.entries, media)
         return batch
     try:
         entry = _entry.parse(data, media)
@@ -180,11 +180,11 @@ def _one_or_many(data: bytes, media: str) -> Entry | EntryBatch:
         if path_of(as_single) and not path_of(as_batch):
             refuse(as_single, Entry)
         refuse(as_batch, EntryBatch)
-    _leave_data((entry,), media)
+    leave_data((entry,), media)
     return entry
 
 
-def _leave_data(entries: Iterable[Entry], media: str) -> None:
+def leave_data(entries: Iterable[Entry], media: str) -> None:
     """Keep `data` undecoded until the entry is counted; all of it together is limited."""
     decode, size = DATA_DECODERS[media], 0
     for entry in entries:

@@ -25,6 +25,7 @@ from agent.boards.rules.base import Part, Standing
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
 from agent.boards.windows.series import KEYS
+from agent.crdt.adjustment import ADJUSTMENT_KINDS
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
@@ -45,7 +46,8 @@ class WriterPart(msgspec.Struct):
     """A cell that contributes to the score.
 
     `agent` and `region` identify the writer and are null if unknown. `amount` is null for cells
-    with no contribution of their own, such as sketch registers and retracted results.
+    with no contribution of their own, such as sketch registers and retracted results. The kinds
+    `set`, `removed` and `imported` are adjustments; a correction may have a `reason`.
     """
 
     kind: str
@@ -55,6 +57,7 @@ class WriterPart(msgspec.Struct):
     amount: Score | None
     at: str | None
     name: str | None
+    reason: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyPart(msgspec.Struct):
@@ -230,6 +233,8 @@ def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
     rows: list[Row] = []
     for space in cells.spaces:
         rows += snapshot.rows_of_member(space, name, CELLS_MAX)
+    if placed.slides:
+        rows = [row for row in rows if row.slot[0] not in ADJUSTMENT_KINDS]
     parts = rule.parts(rows)
     keys: list[Keyed] = []
     if rule.counts_by_agent:
@@ -288,6 +293,8 @@ def _why(
         return "the window has expired"
     if read.standing is None and not read.parts:
         return "the member has no entry in this window"
+    if read.standing is None and any(part.kind == "removed" for part in read.parts):
+        return "the member's score was removed"
     if read.standing is None and placed.board.scoring.unranked:
         return placed.board.scoring.unranked
     return None if view is None else "the score has not reached Redis yet"
@@ -320,6 +327,7 @@ def _part(state: State, part: Part, amounts: ScoreFormat) -> WriterPart:
         None if part.amount is None else _amount(part.kind, part.amount, amounts),
         time_text(part.at_ms),
         part.name,
+        part.reason or msgspec.UNSET,
     )
 
 

@@ -189,7 +189,7 @@ async def _count_in_shards(
         if shard == shards.own:
             mine = [Group(*part) for part in parts[shard]]
             return await _count(region, mine, partial=partial, replicated=replicated)
-        sent = [(board, [*map(_sendable, entries)], at) for board, entries, at in parts[shard]]
+        sent = [(board, [*map(sendable, entries)], at) for board, entries, at in parts[shard]]
         request = ShardEntries(sent, media, partial, replicated)
         return await SHARD_COUNT.ask(shards, shard, request, waits=replicated)
 
@@ -198,7 +198,7 @@ async def _count_in_shards(
     return _merged(dict(zip(parts, outcomes, strict=True)), places, groups)
 
 
-def _sendable(entry: Entry) -> Entry:
+def sendable(entry: Entry) -> Entry:
     """An entry for another shard: its group names the board, and `data` is bytes.
 
     msgpack has no integers beyond 64 bits. The greatest that it has is refused just so.
@@ -217,6 +217,15 @@ def _sendable(entry: Entry) -> Entry:
     return sent
 
 
+def restore_data(entries: Iterable[Entry], media: str) -> None:
+    """Undo what `sendable` did to `data`, in the receiving shard."""
+    decode = DATA_DECODERS[media]
+    for entry in entries:
+        if entry.data is not None:
+            raw = _bytes.decode(entry.data)
+            entry.data = None if raw is None else Undecoded(msgspec.Raw(raw), decode)
+
+
 def _merged(
     outcomes: Mapping[int, Counted | BaseException],
     places: Mapping[int, Sequence[int]],
@@ -233,7 +242,7 @@ def _merged(
                 known = [
                     each.errors
                     if isinstance(first, Refused) or isinstance(each, NotReplicated)
-                    else _refused_with(each, places[shard])
+                    else refused_with(each, places[shard])
                     for shard, each in outcomes.items()
                     if isinstance(each, Refused | NotReplicated)
                 ]
@@ -246,7 +255,7 @@ def _merged(
             answers.update(zip(places[shard], outcome.answers, strict=True))
             refused += outcome.refused
         else:
-            refused += _refused_with(outcome, places[shard])
+            refused += refused_with(outcome, places[shard])
     return Counted(
         [answers.get(index) for group in groups for index in group.indexes],
         refused,
@@ -255,7 +264,7 @@ def _merged(
     )
 
 
-def _refused_with(error: BaseException, places: Iterable[int]) -> list[EntryError]:
+def refused_with(error: BaseException, places: Iterable[int]) -> list[EntryError]:
     """The entries of a shard that refused them together, or may have lost its answer."""
     assert isinstance(error, Refused | Indefinite)
     named = {each.index: each for each in getattr(error, "errors", ())}
@@ -273,12 +282,8 @@ def _refused_with(error: BaseException, places: Iterable[int]) -> list[EntryErro
 @SHARD_COUNT
 async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
     """Count entries that another process of the region was sent."""
-    decode = DATA_DECODERS[request.media]
     for _, entries, _ in request.groups:
-        for entry in entries:
-            if entry.data is not None:
-                raw = _bytes.decode(entry.data)
-                entry.data = None if raw is None else Undecoded(msgspec.Raw(raw), decode)
+        restore_data(entries, request.media)
     groups = [Group(*group) for group in request.groups]
     return await _count(region, groups, partial=request.partial, replicated=request.replicated)
 

@@ -63,14 +63,24 @@ class Api:
         return self.get(path, after=cursor, **query)
 
     def send(
-        self, method: str, path: str, body: Any = None, query: dict[str, Any] | None = None
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        query: dict[str, Any] | None = None,
+        **options: dict[str, str],
     ) -> dict[str, Any]:
         """Send one request and return its JSON answer; query values of None are left out.
+
+        `options` may hold `headers`.
 
         Raises:
             CommandError: the agent can't be reached, or answered with a problem document.
         """
-        with self._request(method, path, body, query or {}) as response, self._reading(method):
+        with (
+            self._request(method, path, body, query or {}, **options) as response,
+            self._reading(method),
+        ):
             answer = json.loads(response.read())
         if not isinstance(answer, dict):
             raise CommandError(

@@ -1,4 +1,4 @@
-"""`tallyring board` lists, shows, defines, resets and retires boards."""
+"""`tallyring board` lists, shows, defines, updates, resets and retires boards."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import click
 
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
+from cluster.commands.corrections import remove_score, set_score
 from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, end_of, plural, safe
 
@@ -23,7 +24,11 @@ DRY_RUN = click.option("--dry-run", is_flag=True, help="Preview the change witho
 
 @click.group()
 def board() -> None:
-    """List, show, define, reset and retire boards."""
+    """Manage boards and their scores."""
+
+
+board.add_command(set_score)
+board.add_command(remove_score)
 
 
 def definition_options(*, required: bool) -> Callable[[Command], Command]:
@@ -73,32 +78,37 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
     return decorate
 
 
-def _definition(
+def _definition(**options: Any) -> dict[str, Any] | None:
+    """A complete definition; None if no option was given."""
+    fields = _fields(**options)
+    if len(fields.get("score", ())) == 1:
+        raise CommandError("--min and --max must be used together")
+    if fields and "rule" not in fields:
+        raise CommandError("--rule: missing", f"choose one of: {', '.join(RULES)}")
+    return fields or None
+
+
+def _fields(
     *,
     rule: str | None,
     grow_only: bool,
     windows: tuple[str, ...],
-    columns: tuple[str, ...],
+    columns: tuple[str, ...] = (),
     rate: str | None,
     keep_results: bool,
     score_min: float | None,
     score_max: float | None,
     **texts: str | int | None,
-) -> dict[str, Any] | None:
+) -> dict[str, Any]:
     definition: dict[str, Any] = {"rule": rule, **texts}
     definition["grow_only"] = True if grow_only else None
     definition["windows"] = [_window(text) for text in windows] or None
     definition["columns"] = [parse_column(text) for text in columns] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
-    if (score_min is None) != (score_max is None):
-        raise CommandError("--min and --max must be used together")
-    if score_min is not None:
-        definition["score"] = {"min": score_min, "max": score_max}
-    given = {name: value for name, value in definition.items() if value is not None}
-    if given and rule is None:
-        raise CommandError("--rule: missing", f"choose one of: {', '.join(RULES)}")
-    return given or None
+    bounds = (("min", score_min), ("max", score_max))
+    definition["score"] = {name: bound for name, bound in bounds if bound is not None} or None
+    return {name: value for name, value in definition.items() if value is not None}
 
 
 _TRUTH = {"true": True, "false": False}  # no name, time or zone has such a value
@@ -166,13 +176,68 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Create board NAME, or replace its definition, in every region.
 
     Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
-    and score range. Omitted windows are removed; use --dry-run to preview.
+    and score range. Omitted windows are removed; use --dry-run to preview, or 'board update' to
+    change single options.
     """
     definition = _definition(**options)
     before = _windows_of(api, name)
     query = {"preview": "true"} if dry_run else {}
     answer = api.send("PUT", f"/v1/boards/{segment(name)}", definition, query)
-    api.show(answer, lambda: _changed(answer, dry_run) + _left_out(before, answer, dry_run))
+    warning = _left_out(before, answer, dry_run)
+    if warning or any(
+        change["field"] not in (definition or ()) for change in answer.get("changes", ())
+    ):
+        warning += (
+            f"\n'define' resets omitted options; 'tallyring board update {name}' changes only"
+            " those that you name"
+        )
+    api.show(answer, lambda: _changed(answer, dry_run) + warning + _coarse_ties(answer))
+
+
+@board.command(epilog="Example: tallyring board update trophies --ties shared")
+@click.argument("name")
+@definition_options(required=False)
+@click.option("--remove-window", multiple=True, help="Remove this window and its ranks.")
+@click.option(
+    "--unset",
+    multiple=True,
+    type=click.Choice(("ties", "score", "rate", "grow-only", "key-retention")),
+    help="Restore this option's default; 'score' is --min and --max.",
+)
+@DRY_RUN
+@api_options
+def update(
+    api: Api,
+    name: str,
+    remove_window: tuple[str, ...],
+    unset: tuple[str, ...],
+    dry_run: bool,
+    **options: Any,
+) -> None:
+    """Change the named options of board NAME and keep the others.
+
+    --window adds a window, or changes the named settings of an existing one. Options that stored
+    scores depend on, such as the rule and a season's bounds, require 'board reset'.
+    """
+    patch = dict.fromkeys(field.replace("-", "_") for field in unset) | _fields(**options)
+    if not patch and not remove_window:
+        raise CommandError("nothing to update", "name an option, for example --ties shared")
+    path, headers, before = f"/v1/boards/{segment(name)}", {}, []
+    if "windows" in patch or remove_window:
+        known = api.get(path)
+        windows = {window["name"]: window for window in known["definition"]["windows"]}
+        before = [*windows]
+        for missing in set(remove_window) - windows.keys():
+            text = f"--remove-window: board {name!r} has no window {missing!r}"
+            raise CommandError(text, f"its windows: {', '.join(windows)}")
+        for window in patch.get("windows") or ():
+            windows[window["name"]] = windows.get(window["name"], {}) | window
+        patch["windows"] = [each for each in windows.values() if each["name"] not in remove_window]
+        headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
+    answer = api.send("PATCH", path, patch, {"preview": "true"} if dry_run else {}, headers=headers)
+    lines = (_changed(answer, dry_run), *(() if dry_run else _changes(answer)))
+    warnings = _left_out(before, answer, dry_run) + _coarse_ties(answer)
+    api.show(answer, lambda: "\n".join(lines) + warnings)
 
 
 @board.command(
@@ -357,6 +422,17 @@ def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:
     return (
         f"\n{', '.join(gone)}: {are} removed, with their ranks. A window that is added again"
         " starts empty at its next boundary; 'all' and a running season cannot be added again"
+    )
+
+
+def _coarse_ties(answer: dict[str, Any]) -> str:
+    """Name the windows in which the score range leaves too few bits for seconds."""
+    names = [window["name"] for window in answer["windows"] if window["tick_ms"] == 60_000]
+    if not names:
+        return ""
+    return (
+        f"\nties in {', '.join(map(repr, names))} are resolved only to the minute; narrow the score"
+        " range (--min, --max) for finer resolution"
     )
 
 

@@ -73,6 +73,11 @@ def _keys(answer: dict[str, Any]) -> Table:
 
 def _lines(answer: dict[str, Any]) -> list[str]:
     lines = [f"{plural(count, name[:-1])} omitted" for name, count in answer["more"].items()]
+    lines += [
+        f"score {part['kind']} at {part['at']}: {safe(part['reason'])}"
+        for part in answer["parts"]
+        if "reason" in part
+    ]
     for ban in answer["bans"]:
         where = ban["board"] or "all boards"
         until = f" until {ban['until']}" if ban["until"] else ""

@@ -337,6 +337,8 @@ class SumCounting:
                 # Adding 0 makes an unknown member known, and a slot that a record names must exist.
                 value = count.up = counter.add(count.up, amount, at_ms)
                 count.up_recorded = recorded
+            else:
+                continue
             if effects is not None:
                 effects.append(effect_of((shape, window, amount, value[0], value[1])))
         return scores

@@ -1,0 +1,75 @@
+"""`tallyring board set-score` and `remove-score` correct a member's score."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from agent.score_text import to_text
+from cluster.commands.api import Api, api_options, segment
+from cluster.commands.score_cells import number
+from cluster.commands.terminal import safe
+
+AT = click.option("--at", help="Time of the correction, as RFC 3339. Default: now.")
+KEY = click.option("--key", help="Idempotency key; repeat it and --at in a retry.")
+REASON_HELP = "Reason that 'tallyring explain' shows."
+
+
+@click.command(
+    "set-score",
+    context_settings={"ignore_unknown_options": True},  # for negative scores
+    epilog="Example: tallyring board set-score trophies ann 120 --window all --reason refund",
+)
+@click.argument("board")
+@click.argument("member")
+@click.argument("score", type=number)
+@click.option("--reason", required=True, help=REASON_HELP)
+@click.option("--window", help="Window name or ID. Default: all current windows.")
+@AT
+@KEY
+@api_options
+def set_score(
+    api: Api, board: str, member: str, score: object, window: str | None, **fields: str | None
+) -> None:
+    """Set MEMBER's score on BOARD in every region.
+
+    SCORE is a number, or points=3,goals=2 on a board with columns.
+    """
+    body = {"score": score, **fields}
+    answer = api.send("PUT", _path(board, member), body, {"window": window})
+    api.show(answer, lambda: _summary(answer))
+
+
+@click.command("remove-score", epilog="Example: tallyring board remove-score trophies ann")
+@click.argument("board")
+@click.argument("member")
+@click.option("--reason", help=REASON_HELP)
+@click.option("--window", help="Window name or ID. Default: all open windows.")
+@AT
+@KEY
+@api_options
+def remove_score(api: Api, board: str, member: str, **query: str | None) -> None:
+    """Remove MEMBER's score from BOARD in every region.
+
+    Later entries count again; use 'tallyring ban' to keep a member hidden.
+    """
+    answer = api.send("DELETE", _path(board, member), None, query)
+    api.show(answer, lambda: _summary(answer))
+
+
+def _path(board: str, member: str) -> str:
+    return f"/v1/boards/{segment(board)}/entries/{segment(member)}"
+
+
+def _summary(answer: dict[str, Any]) -> str:
+    title = f"{safe(answer['member'])} on {answer['board']}:"
+    if not answer["changed"]:
+        return f"{title} unchanged; this correction or a later one was already applied"
+    lines = [title]
+    for window, score in answer["score"].items():
+        scores = (answer["previous"][window], score)
+        texts = ("no score" if each is None else to_text(each) for each in scores)
+        lines.append(f"  {window}: {' -> '.join(texts)}")
+    lines += [f"  {window}: unchanged (sliding window)" for window in answer["skipped"]]
+    return "\n".join(lines)
