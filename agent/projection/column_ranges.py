@@ -7,7 +7,7 @@ restart, the sorted set is scanned for another.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from agent.projection.window import MaterialisedWindow, WindowId
@@ -35,7 +35,8 @@ class ColumnRanges:
     def observe(self, window: MaterialisedWindow, pairs: Sequence[bytes]) -> None:
         """Check scores that are being written; composites and members alternate."""
         if window.placed.definition.score_format.guard_bits:
-            self._find(window, pairs[1::2], pairs[::2], window.placed.encoding.b)
+            rows = zip(pairs[1::2], map(int, pairs[::2]), strict=True)
+            self._find(window, rows, window.placed.encoding.b)
 
     def forget(self, id_: WindowId) -> None:
         """Stop tracking a window."""
@@ -73,28 +74,24 @@ class ColumnRanges:
         if window.id in self.exceeded:
             member, _ = self.exceeded[window.id]
             composite = await client.command("ZSCORE", window.key, member)
-            if composite is not None and self._find(window, [member], [composite], b):
+            if composite is not None and self._find(window, [(member, composite)], b):
                 return
         cursor, page = await client.command(
             "ZSCAN", window.key, self._cursors[window.id], "COUNT", MEMBERS_PER_CHECK
         )
-        if self._find(window, page[::2], page[1::2], b):
+        if self._find(window, page, b):
             return
         self._cursors[window.id] = int(cursor)
         if not int(cursor):
             self.forget(window.id)
 
     def _find(
-        self,
-        window: MaterialisedWindow,
-        members: Sequence[bytes],
-        composites: Sequence[bytes],
-        b: int,
+        self, window: MaterialisedWindow, rows: Iterable[tuple[bytes, float]], b: int
     ) -> bool:
         """Remember the first member that is out of range; return whether there is one."""
         score_format = window.placed.definition.score_format
-        for member, composite in zip(members, composites, strict=True):
-            column = score_format.column_out_of_range(int(float(composite)) >> b)
+        for member, composite in rows:
+            column = score_format.column_out_of_range(int(composite) >> b)
             if column is not None:
                 self.exceeded[window.id], self._cursors[window.id] = (member, column), 0
                 return True
