@@ -1,12 +1,28 @@
 """Tallyring client: multi-region leaderboards, counters and likes."""
 
-from tallyring.answers import Among, Board, Definition, Page, Rank, RankedEntry, Window, Written
+from tallyring.answers import (
+    Among,
+    Board,
+    BoardOptions,
+    Column,
+    Corrected,
+    Definition,
+    Imported,
+    Page,
+    Rank,
+    RankedEntry,
+    ScoreRank,
+    Window,
+    Written,
+)
 from tallyring.blocking import Client
 from tallyring.client import AsyncClient
-from tallyring.entry import Entry
+from tallyring.entry import Entry, Score
 from tallyring.errors import (
+    BadCertificate,
     BoardConflict,
     Busy,
+    FeatureUnsupported,
     Forbidden,
     Fork,
     GrowOnly,
@@ -37,20 +53,27 @@ from tallyring.errors import (
     Unreachable,
     WindowClosed,
 )
+from tallyring.importing import Result
 from tallyring.tally import Tally
 
 __all__ = [
     "Among",
     "AsyncClient",
+    "BadCertificate",
     "Board",
     "BoardConflict",
+    "BoardOptions",
     "Busy",
     "Client",
+    "Column",
+    "Corrected",
     "Definition",
     "Entry",
+    "FeatureUnsupported",
     "Forbidden",
     "Fork",
     "GrowOnly",
+    "Imported",
     "Internal",
     "KeyConflict",
     "KeyExpired",
@@ -70,6 +93,9 @@ __all__ = [
     "Rebuilding",
     "Refused",
     "Removed",
+    "Result",
+    "Score",
+    "ScoreRank",
     "Tally",
     "TallyringError",
     "TieBudget",

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Literal, Required, TypedDict, TypeVar
+from typing import Any, Literal, Required, TypeAlias, TypedDict, TypeVar
+
+from tallyring.errors import Refused
 
 Kind = TypeVar("Kind")
+
+Value: TypeAlias = int | Any
+"""A returned score: an int, a float on boards with `decimals`, a dict on boards with `columns`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +29,7 @@ class Written:
     """
 
     member: str
-    score: Mapping[str, int] = field(default_factory=dict)
+    score: Mapping[str, Value] = field(default_factory=dict)
     position: str | None = None
     region: str = ""
     queued: bool = False
@@ -36,12 +41,45 @@ class Written:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Corrected(Written):
+    """The result of setting or removing a score. Pass it as `after` like any other write.
+
+    score, previous: the new and old score by window ID; None where the member has none.
+    changed: False if this correction or a newer one was already stored, as after a retry.
+    skipped: sliding windows, which cannot be corrected.
+    """
+
+    changed: bool
+    at: datetime
+    previous: Mapping[str, Value | None]
+    skipped: Sequence[str] = ()
+
+
+@dataclass(slots=True, kw_only=True)
+class Imported:
+    """Row counts of an import.
+
+    unchanged: rows that were already stored.
+    superseded: rows that lost to a correction, or to a better or newer score.
+    closed: by window ID, the number of results that missed this closed window.
+    refused: the error of each rejected row, by its 0-based index in the input.
+    """
+
+    window: str | None = None
+    imported: int = 0
+    unchanged: int = 0
+    superseded: int = 0
+    closed: dict[str, int] = field(default_factory=dict)
+    refused: dict[int, Refused] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RankedEntry:
     """A member and its 1-based rank. `rounded` is a display form of the score on count boards."""
 
     rank: int
     member: str
-    score: int
+    score: Value
     reached_at: datetime | None = None
     data: Any = None
     rounded: str | None = None
@@ -72,13 +110,22 @@ class Rank(Read):
 
     member: str
     rank: int
-    score: int
+    score: Value
     top_percent: float
     exact: bool = True
     reached_at: datetime | None = None
     data: Any = None
     rounded: str | None = None
     neighbors: Sequence[RankedEntry] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScoreRank(Read):
+    """The rank that a score would have. `tied` is the number of members with that score."""
+
+    rank: int
+    score: Value
+    tied: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,22 +168,44 @@ class Window(TypedDict, total=False):
     start: str | None
     end: str | None
     certify: bool
+    reset_hour: int
+    week_start: Literal[
+        "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"
+    ]
 
 
-class Definition(TypedDict, total=False):
-    """A board's definition. A window without settings may be given by its name alone."""
+class Column(TypedDict, total=False):
+    """One ranking criterion of a board with `columns`."""
 
-    rule: Required[Literal["sum", "mean", "best", "latest", "distinct", "unique", "trend"]]
+    name: Required[str]
+    min: Required[float]
+    max: Required[float]
+    order: Literal["high", "low"]
+    decimals: int
+
+
+class BoardOptions(TypedDict, total=False):
+    """A board's optional fields. A window without settings may be given by its name alone."""
+
     order: Literal["high", "low"]
     grow_only: bool
     ties: Literal["first", "last", "shared", "member"] | None
     windows: Sequence[str | Window]
-    score: Mapping[Literal["min", "max"], int] | None
+    score: Mapping[Literal["min", "max"], Value] | None
     rate: Mapping[Literal["per_member", "per_s"], int] | None
     results: Literal["keep"] | None
     key_retention: str | None
     half_life: str | None
     min_entries: int | None
+    decimals: int | None
+    columns: Sequence[Column] | None
+    best_of: int | None
+
+
+class Definition(BoardOptions):
+    """A board's definition."""
+
+    rule: Literal["sum", "mean", "best", "latest", "distinct", "unique", "trend"]
 
 
 def answer(kind: type[Kind], document: Mapping[str, Any]) -> Kind:
@@ -164,6 +233,7 @@ def _times(texts: Mapping[str, str | None]) -> dict[str, datetime | None]:
 
 _READ: dict[str, Callable[[Any], object]] = {
     "as_of": _times,
+    "at": datetime.fromisoformat,
     "counted_at": datetime.fromisoformat,
     "entries": _entries,
     "neighbors": _entries,

@@ -92,7 +92,13 @@ class Client:
     write = _waits(AsyncClient.write)
     send_later = _waits(AsyncClient.send_later)
 
+    remove_score = _waits(AsyncClient.remove_score)
+    set_score = _waits(AsyncClient.set_score)
+    import_scores = _waits(AsyncClient.import_scores)
+    import_results = _waits(AsyncClient.import_results)
+
     rank = _waits(AsyncClient.rank)
+    rank_of_score = _waits(AsyncClient.rank_of_score)
     top = _waits(AsyncClient.top)
     pages = _iterates(AsyncClient.pages)
     live = _iterates(AsyncClient.live)
@@ -102,6 +108,7 @@ class Client:
     is_liked = _waits(AsyncClient.is_liked)
 
     define = _waits(AsyncClient.define)
+    update = _waits(AsyncClient.update)
     board = _waits(AsyncClient.board)
     request = _waits(AsyncClient.request)
     flush = _waits(AsyncClient.flush)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import ssl
-from collections.abc import AsyncGenerator, Iterable, Sequence
+import time
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from math import inf
 from pathlib import Path
 from time import monotonic
@@ -16,9 +19,22 @@ from types import MappingProxyType, TracebackType
 from typing import Any, Self, Unpack
 from urllib.parse import quote
 
-from tallyring.answers import Among, Board, Definition, Page, Rank, Written, answer
+from tallyring.answers import (
+    Among,
+    Board,
+    BoardOptions,
+    Corrected,
+    Definition,
+    Imported,
+    Page,
+    Rank,
+    ScoreRank,
+    Window,
+    Written,
+    answer,
+)
 from tallyring.delivery import Delivery, OnRefused
-from tallyring.entry import COUNTERS, Entry
+from tallyring.entry import COUNTERS, Clock, Entry, Score, apply_clock, json_score, unix_ms
 from tallyring.errors import (
     Malformed,
     NoKeys,
@@ -29,7 +45,9 @@ from tallyring.errors import (
     Unreachable,
     refusal,
 )
+from tallyring.importing import Result, import_rows
 from tallyring.tally import Tally
+from tallyring.tls import trusting
 from tallyring.transport import Query, Transport
 
 OUTBOX_AFTER_S = 1.0  # with an outbox a write waits no longer than this for a region to come back
@@ -56,9 +74,11 @@ class AsyncClient:
         after_s: how long a rank read waits for its `after` write before returning with
             `includes_after=False`. Other reads wait for `timeout_s`, then raise TooStale.
         tls: an SSL context, for a private certificate authority or a client certificate.
+        ca_file: a PEM file with the ring's certificate authority; an alternative to `tls`.
+        clock: replaces `time.time` as the source of each write's default `at`, for tests.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 -- keyword-only options
         self,
         urls: str | Iterable[str],
         *,
@@ -68,7 +88,15 @@ class AsyncClient:
         timeout_s: float = 10.0,
         after_s: float = 2.0,
         tls: ssl.SSLContext | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        clock: Clock | None = None,
     ) -> None:
+        if ca_file is not None:
+            if tls is not None:
+                raise ValueError("ca_file: cannot be combined with tls")
+            tls = trusting(ca_file)
+        self._clock = clock
+        self._correction_us = 0
         self._transport = Transport(
             [urls] if isinstance(urls, str) else list(urls), token, timeout_s, tls
         )
@@ -87,7 +115,7 @@ class AsyncClient:
         self,
         board: str,
         member: str,
-        amount: int = 1,
+        amount: Score = 1,
         *,
         at: datetime | int | None = None,
         key: str | None = None,
@@ -99,7 +127,7 @@ class AsyncClient:
         self,
         board: str,
         member: str,
-        score: int,
+        score: Score,
         *,
         data: Any = None,
         at: datetime | int | None = None,
@@ -132,6 +160,7 @@ class AsyncClient:
             Unreachable, Unavailable: no region accepted it in time, and there is no outbox.
         """
         _require_entries(entry)
+        apply_clock(entry, self._clock)
         is_definite = True
         try:
             if self._outbox is None:
@@ -162,6 +191,68 @@ class AsyncClient:
         self._started()
         return self._tally
 
+    # --- corrections and imports ----------------------------------------------------------
+
+    async def remove_score(
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        reason: str | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+    ) -> Corrected:
+        """Remove a member's score from one window, or by default from all open windows.
+
+        Corrections are ordered by `at`, then `key`. They are never queued in the outbox.
+        """
+        query = {"window": window, "reason": reason, **self._correction_id(at, key)}
+        return await self._correct("DELETE", board, member, None, query)
+
+    async def set_score(
+        self,
+        board: str,
+        member: str,
+        score: Score,
+        *,
+        reason: str,
+        window: str | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+    ) -> Corrected:
+        """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
+        body = {"score": json_score(score), "reason": reason, **self._correction_id(at, key)}
+        return await self._correct("PUT", board, member, body, {"window": window})
+
+    async def import_scores(
+        self,
+        board: str,
+        scores: Mapping[str, Score] | Iterable[tuple[str, Score]],
+        *,
+        window: str = "all",
+        dry_run: bool = False,
+    ) -> Imported:
+        """Import current scores, by member, into one window. Requires the admin scope.
+
+        Rejected rows are returned in `refused`. After an exception, earlier rows may be stored;
+        repeating an import counts each row once.
+        """
+        pairs = scores.items() if isinstance(scores, Mapping) else scores
+        rows = ({"member": member, "score": json_score(score)} for member, score in pairs)
+        post = partial(self.request, "POST", _path("boards", board, "import", "scores"))
+        return await import_rows(post, rows, window, dry_run=dry_run)
+
+    async def import_results(
+        self, board: str, results: Iterable[Result], *, dry_run: bool = False
+    ) -> Imported:
+        """Like `import_scores`, for dated results on `best`, `latest` and result-keeping boards."""
+        rows = (
+            {**row, "score": json_score(row["score"]), "at": unix_ms(row["at"])} for row in results
+        )
+        post = partial(self.request, "POST", _path("boards", board, "import", "results"))
+        return await import_rows(post, rows, None, dry_run=dry_run)
+
     # --- reads ----------------------------------------------------------------------------
 
     async def rank(
@@ -171,16 +262,34 @@ class AsyncClient:
         *,
         window: str | None = None,
         around: int = 0,
+        details: bool = True,
         after: Written | str | None = None,
     ) -> Rank:
         """A member's rank, with `around` neighbors on each side.
 
+        `details=False` is faster: it omits `data` and rounds `reached_at` to the tie resolution.
+
         Raises:
             NotRanked: it is not on the board.
         """
-        query = {"window": window, "neighbors": around}
+        query = {"window": window, "neighbors": around, "details": None if details else "false"}
         path = _path("boards", board, "entries", member)
         return answer(Rank, await self._read(after, "GET", path, query))
+
+    async def rank_of_score(
+        self,
+        board: str,
+        score: Score,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> ScoreRank:
+        """The rank that a score would have, without writing it."""
+        text = json_score(score)
+        if isinstance(text, dict):
+            text = ",".join(f"{name}={value}" for name, value in text.items())
+        path, query = _path("boards", board, "rank"), {"window": window, "score": str(text)}
+        return answer(ScoreRank, await self._read(after, "GET", path, query))
 
     async def top(
         self,
@@ -273,12 +382,15 @@ class AsyncClient:
 
     async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
         """Create a board or replace its definition. Repeating a definition has no effect."""
-        windows = [
-            {"name": window} if isinstance(window, str) else window
-            for window in definition.get("windows", ["all"])
-        ]
-        body = {**definition, "windows": windows}
+        body = {**definition, "windows": _windows(definition.get("windows", ["all"]))}
         return answer(Board, await self.request("PUT", _path("boards", board), body))
+
+    async def update(self, board: str, **changes: Unpack[BoardOptions]) -> Board:
+        """Change only the named fields. None restores a default; `windows` replaces the list."""
+        body = dict(changes)
+        if windows := changes.get("windows"):
+            body["windows"] = _windows(windows)
+        return answer(Board, await self.request("PATCH", _path("boards", board), body))
 
     async def board(self, board: str) -> Board:
         """A board's definition."""
@@ -351,7 +463,7 @@ class AsyncClient:
         if self._is_closed:
             raise TallyringError("this client is closed")
         if self._delivery is None or self._running is None:
-            self._delivery = Delivery(self._outbox, self._write_all, self._on_refused)
+            self._delivery = Delivery(self._outbox, self._write_all, self._on_refused, self._clock)
             self._running = asyncio.create_task(self._delivery.run(self._tally))
         elif self._running.done():
             self._running.result()  # raises why it ended
@@ -376,6 +488,26 @@ class AsyncClient:
             after, method, path, body, query, self._after_s, ranks=ranks
         )
         return {**found, "includes_after": includes}
+
+    def _correction_id(self, at: datetime | int | None, key: str | None) -> dict[str, str | int]:
+        """Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`."""
+        self._correction_us = max(self._correction_us + 1, time.time_ns() // 1000)
+        now_ms = round(self._clock() * 1000) if self._clock else time.time_ns() // 1_000_000
+        return {
+            "at": now_ms if at is None else unix_ms(at),
+            "key": f"{self._correction_us}-{secrets.token_hex(8)}" if key is None else key,
+        }
+
+    async def _correct(
+        self, method: str, board: str, member: str, body: object, query: Query
+    ) -> Corrected:
+        self._started()
+        call, path = (
+            self._transport.call(self._timeout_s),
+            _path("boards", board, "entries", member),
+        )
+        response = await self._transport.answer(call, method, path, body, query)
+        return answer(Corrected, {**response, "region": call.region.url})
 
     async def _write(self, entry: Entry, wait_max_s: float) -> Written:
         ends = monotonic() + self._timeout_s
@@ -425,7 +557,13 @@ class AsyncClient:
 
 
 def _path(*parts: str) -> str:
-    return "/v1/" + "/".join(quote(part, safe="", errors="surrogatepass") for part in parts)
+    quoted = (quote(part, safe="", errors="surrogatepass") for part in parts)
+    # Unescaped, a member named ".." would address its board.
+    return "/v1/" + "/".join({".": "%2E", "..": "%2E%2E"}.get(part, part) for part in quoted)
+
+
+def _windows(windows: Iterable[str | Window]) -> list[Window]:
+    return [{"name": window} if isinstance(window, str) else window for window in windows]
 
 
 def _require_entries(*entries: object) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 
 from tallyring.answers import Written
-from tallyring.entry import Entry
+from tallyring.entry import Clock, Entry, apply_clock
 from tallyring.errors import (
     Refused,
     TallyringError,
@@ -48,7 +48,14 @@ class Delivery:
     Where its disk is full it stays there, and is not sent again by this process.
     """
 
-    def __init__(self, path: Path | None, send: Send, on_refused: OnRefused | None) -> None:
+    def __init__(
+        self,
+        path: Path | None,
+        send: Send,
+        on_refused: OnRefused | None,
+        clock: Clock | None = None,
+    ) -> None:
+        self._clock = clock
         self._send = send
         self._on_refused = on_refused
         self._outbox = Outbox(path)
@@ -74,6 +81,8 @@ class Delivery:
             OutboxFull, TallyringError: none of them was taken.
         """
         loop = asyncio.get_running_loop()
+        for entry in entries:
+            apply_clock(entry, self._clock)
 
         def store() -> None:
             self._outbox.put(entries)
@@ -201,7 +210,7 @@ class Delivery:
     async def _is_refused(self, entry: Entry, error: Refused) -> bool:
         """Whether an entry was refused for good, and its caller knows."""
         assert isinstance(entry.at, int)
-        arrives = entry.at > time.time() * 1000 - BOARD_ARRIVES_MS
+        arrives = entry.at > (self._clock or time.time)() * 1000 - BOARD_ARRIVES_MS
         if isinstance(error, Unavailable):
             return False
         if isinstance(error, UnknownBoard) and arrives:

@@ -4,16 +4,44 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import datetime
-from typing import Any
+from decimal import Decimal
+from typing import Any, TypeAlias
 
 COUNTERS = "counters"
 """The built-in board whose members are the counters."""
 
+Score: TypeAlias = int | float | Decimal | Mapping[str, int | float | Decimal]
+"""An integer, a fraction on boards with `decimals`, or values by name on boards with `columns`."""
+
+Clock: TypeAlias = Callable[[], float]
+"""Returns Unix time in seconds, like `time.time`."""
+
+
+class _DefaultTime(int):
+    """A time that the caller did not choose, so a client's `clock` may replace it."""
+
 
 def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
+    return _DefaultTime(time.time_ns() // 1_000_000)
+
+
+def unix_ms(at: datetime | int | str) -> int:
+    """Convert a time to Unix milliseconds. Older outbox files store it as text."""
+    if isinstance(at, str):
+        at = datetime.fromisoformat(at)
+    return int(at.timestamp() * 1000 if isinstance(at, datetime) else at)
+
+
+def json_score(score: Score) -> Any:
+    """Convert a score to JSON types. Fractional scores have at most 15 digits, so floats fit."""
+    if isinstance(score, Decimal):
+        return int(score) if score.is_finite() and score == int(score) else float(score)
+    if isinstance(score, Mapping):
+        return {name: json_score(value) for name, value in score.items()}
+    return score
 
 
 def _new_key() -> str:
@@ -41,8 +69,8 @@ class Entry:
 
     board: str = field(kw_only=False)
     member: str = field(kw_only=False)
-    add: int | None = None
-    score: int | None = None
+    add: Score | None = None
+    score: Score | None = None
     actor: str | None = None
     present: bool | None = None
     data: Any = None
@@ -50,15 +78,22 @@ class Entry:
     key: str = field(default_factory=_new_key)
 
     def __post_init__(self) -> None:
-        """Keep the time in ms, as it is sent. Files of outboxes may also have it as text."""
-        at: Any = self.at
-        if isinstance(at, str):
-            at = datetime.fromisoformat(at)
-        if isinstance(at, datetime):
-            at = at.timestamp() * 1000
-        object.__setattr__(self, "at", int(at))
+        """Store the time and the score in the form in which they are sent."""
+        if not isinstance(self.at, _DefaultTime):
+            object.__setattr__(self, "at", unix_ms(self.at))
+        if self.add is not None:
+            object.__setattr__(self, "add", json_score(self.add))
+        if self.score is not None:
+            object.__setattr__(self, "score", json_score(self.score))
 
     def document(self) -> dict[str, Any]:
         """Return the JSON object used in requests and in the outbox."""
         values = {its.name: getattr(self, its.name) for its in fields(self)}
+        values["at"] = unix_ms(self.at)
         return {name: value for name, value in values.items() if value is not None}
+
+
+def apply_clock(entry: Entry, clock: Clock | None) -> None:
+    """Replace a default `at`, once and in place, so that resending the entry counts once."""
+    if isinstance(entry.at, _DefaultTime):
+        object.__setattr__(entry, "at", int(entry.at) if clock is None else round(clock() * 1000))

@@ -2,6 +2,7 @@
 
 TallyringError
 |-- Unreachable      no region responded in time
+|   `-- BadCertificate
 |-- OutboxFull       the entries were not queued
 `-- Refused          a region rejected the request
     |-- NotRanked, UnknownBoard, KeyExpired ...     permanent
@@ -45,6 +46,10 @@ class Unreachable(TallyringError):
         super().__init__(text)
         self.definite = definite
         self.timed_out = timed_out
+
+
+class BadCertificate(Unreachable):
+    """A region's TLS certificate is expired, untrusted or issued for another name."""
 
 
 class Refused(TallyringError):
@@ -150,6 +155,10 @@ class KeyExpired(Refused):
 
 class MemberErased(Refused):
     """The member or actor was erased, and its name is permanently blocked."""
+
+
+class FeatureUnsupported(Refused):
+    """An agent in the ring must be upgraded before this feature can be used."""
 
 
 class TooLarge(Refused):

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from math import inf
 
 from tallyring.errors import (
+    BadCertificate,
     RankStoreDown,
     RateLimited,
     Refused,
@@ -84,6 +85,7 @@ class Call:
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
         self._error: TallyringError = Unreachable("all regions failed recently", definite=True)
+        self._untrusted: set[str] = set()  # URLs whose certificate was rejected
         self._is_definite = True  # no try of it may have been carried out
         self._began = now
         self.region = self._regions[0]
@@ -137,6 +139,11 @@ class Call:
         if not (self._repeatable or error.definite):
             raise error
         match error:
+            case BadCertificate():
+                self._untrusted.add(region.url)
+                if all(its.url in self._untrusted for its in self._regions):
+                    raise error
+                region.failed(now, self._began, timed_out=False)
             case Unreachable():
                 region.failed(now, self._began, timed_out=error.timed_out)
             case RateLimited():  # in another region the rate would be exceeded

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from decimal import Decimal
 from operator import index
 from threading import Lock
 
@@ -21,14 +22,14 @@ class Tally:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._noted: dict[tuple[str, str, str | None], int] = {}
+        self._noted: dict[tuple[str, str, str | None], int | Decimal] = {}
 
     def __len__(self) -> int:
         """Return the number of pending entries."""
         return len(self._noted)
 
-    def add(self, board: str, member: str, amount: int = 1) -> None:
-        """Add to a member's score on a `sum` or `trend` board."""
+    def add(self, board: str, member: str, amount: int | Decimal = 1) -> None:
+        """Add to a member's score on a `sum` or `trend` board. Pass fractions as Decimal."""
         self._note((board, member, None), amount)
 
     def count(self, counter: str, amount: int = 1) -> None:
@@ -61,12 +62,13 @@ class Tally:
             for entry in entries:
                 name = (entry.board, entry.member, entry.actor)
                 if entry.actor is None:
-                    self._noted[name] = self._noted.get(name, 0) + (entry.add or 0)
+                    self._noted[name] = self._noted.get(name, 0) + Decimal(str(entry.add or 0))
                 else:
                     self._noted.setdefault(name, int(entry.present is True))
 
-    def _note(self, name: tuple[str, str, str | None], amount: int) -> None:
-        amount = index(amount)  # raises here what could not be sent
+    def _note(self, name: tuple[str, str, str | None], amount: int | Decimal) -> None:
+        if not (isinstance(amount, Decimal) and amount.is_finite()):
+            amount = index(amount)  # raises here what could not be sent
         with self._lock:
             if name not in self._noted and len(self._noted) >= NAMES_MAX:
                 raise OutboxFull(f"tally is full: limit {NAMES_MAX} pending entries")

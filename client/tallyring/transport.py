@@ -28,6 +28,7 @@ from tallyring.errors import (
     refusal,
 )
 from tallyring.regions import ELSEWHERE_S, Call, Region
+from tallyring.tls import handshake_error
 
 CONNECT_S = 2.0
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
@@ -272,6 +273,8 @@ def _late() -> TooStale:
 
 
 def _unreachable(region: Region, error: Exception) -> Unreachable:
+    if isinstance(error, httpx2.ConnectError) and (cause := handshake_error(region.url, error)):
+        return cause
     return Unreachable(
         f"{region.url} did not respond: {str(error) or type(error).__name__}",
         definite=isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout),

@@ -1,0 +1,52 @@
+"""Streams rows to an import route in batches."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from datetime import datetime
+from itertools import islice
+from typing import Any, NotRequired, TypedDict
+
+from tallyring.answers import Imported
+from tallyring.entry import Score
+from tallyring.errors import Unavailable, refusal
+from tallyring.transport import Query
+
+BATCH_ROWS = 1_000
+
+
+class Result(TypedDict):
+    """A dated result to import. Boards that keep results require `key`."""
+
+    member: str
+    score: Score
+    at: datetime | int
+    key: NotRequired[str]
+    data: NotRequired[Any]
+
+
+async def import_rows(
+    post: Callable[[object, Query], Awaitable[Any]],
+    rows: Iterator[dict[str, Any]],
+    window: str | None,
+    *,
+    dry_run: bool,
+) -> Imported:
+    """Send all rows and add up the responses."""
+    summary, sent = Imported(window=window), 0
+    while batch := list(islice(rows, BATCH_ROWS)):
+        response = await post({"entries": batch}, {"window": summary.window, "dry_run": dry_run})
+        summary.window = response["window"]  # an ID, so that `day` does not move at midnight
+        summary.imported += response["imported"]
+        summary.unchanged += response["unchanged"]
+        summary.superseded += response["superseded"]
+        for closed, count in response["closed"].items():
+            summary.closed[closed] = summary.closed.get(closed, 0) + count
+        for problem in response["refused"]:
+            error = refusal(problem)
+            if isinstance(error, Unavailable):
+                error.definite = False  # other rows were stored
+                raise error
+            summary.refused[sent + problem["index"]] = error
+        sent += len(batch)
+    return summary
