@@ -29,6 +29,7 @@ from agent.store.runs import Runs
 # goes in one, too, filled up with keys that do not exist: a statement costs a thread its turn.
 _BLOCKS = (1, 4, 16, 32, 64, 128, 256)
 _NOBODYS = (-1, 0, 0, 0)
+_BLOBS = frozenset({"space", "member", "slot", "body"})  # `space` as in the table `spaces`
 _rows_in = msgspec.json.Decoder(list[list[Any]]).decode
 
 
@@ -136,15 +137,21 @@ def fetch_all(
 ) -> list[Any]:
     """The rows of `SELECT columns source`, which are integers and blobs, in one step."""
     query = f"SELECT {columns} {source}"
+    names = columns.split(", ")
     encoded = ", ".join(
-        f"CASE typeof({name}) WHEN 'integer' THEN {name} WHEN 'blob' THEN hex({name}) END"
-        for name in columns.split(", ")
+        f"json_group_array(CASE typeof({name}) "
+        + (f"WHEN 'blob' THEN hex({name})" if name in _BLOBS else f"WHEN 'integer' THEN {name}")
+        + " END)"
+        for name in names
     )
-    aggregated = f"SELECT json_group_array(json_array({encoded})) FROM ({query})"  # noqa: S608 -- constants
-    (text,) = db.execute(aggregated, values).fetchone()
-    if "null" in text:  # a corrupt value of another type
+    texts = db.execute(f"SELECT {encoded} FROM ({query})", values).fetchone()  # noqa: S608 -- constants
+    if any("null" in text for text in texts):  # a value of another type
         return db.execute(query, values).fetchall()
-    return [[unhexlify(v) if type(v) is str else v for v in row] for row in _rows_in(text)]
+    decoded = [
+        map(unhexlify, column) if name in _BLOBS else column
+        for name, column in zip(names, map(msgspec.json.decode, texts), strict=True)
+    ]
+    return list(zip(*decoded, strict=True))
 
 
 def cell_in(member: MemberKey, columns: Sequence[Any]) -> Row:

@@ -13,14 +13,12 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import chain, groupby, islice
+from itertools import chain, groupby
 from typing import NamedTuple, TypeAlias
 
 import msgspec
 
 from agent.crdt.cell import Key, MemberKey, Row, RowParts, SlotGroup, row_of
-from agent.crdt.slot import TALLIED_KINDS
-from agent.crdt.space import is_own
 from agent.crdt.total import Total, total_with
 from agent.limits import INT64_MAX, INT64_MIN
 from agent.replica.state import State
@@ -256,7 +254,7 @@ class Memtable:
         held = None if changes is None else changes.members.get(member)
         if isinstance(held, dict):
             held = held.get(slot)
-        if held is None:
+        if held is None or slot not in held:  # a substring test is cheaper than unpacking
             return None
         version = _unpack(held)
         if version.slot != slot if slot else version.columns is False:
@@ -299,6 +297,18 @@ class View(NamedTuple):
         """The version with a member's total; None: the tables have it."""
         return self.cell((*member, _TOTAL))
 
+    def sole_version(self, space: bytes, member: bytes) -> Version | None:
+        """The version of both a member's total and one of its cells, in the common case of one."""
+        for memtable in self.memtables:
+            changes = memtable.spaces.get(space)
+            if changes is not None and (held := changes.members.get(member)):
+                if isinstance(held, dict):
+                    break
+                version = _unpack(held)
+                is_visible = version.number <= self.number
+                return version if is_visible and version.columns is not False else None
+        return None
+
     def changes_in(self, space: bytes) -> list[SpaceChanges]:
         """The changes of a space in each memtable, including those newer than this view."""
         return [memtable.spaces[space] for memtable in self.memtables if space in memtable.spaces]
@@ -310,11 +320,17 @@ class View(NamedTuple):
     def versions_of(self, group: SlotGroup) -> list[Version]:
         """The versions of the changed cells in a group of slots."""
         space, member, prefix = group
-        if is_key_prefix(prefix):  # a member may have very many other keys
-            changed = self.changes_in(space)
-            slots = {prefix + suffix for changes in changed for suffix in changes.record_suffixes}
-        else:
-            slots = {slot for slot in self.slots(space, member) if slot.startswith(prefix)}
+        slots: set[bytes] = set()
+        for changes in self.changes_in(space):
+            held = changes.members.get(member)
+            if held is None or (isinstance(held, bytes) and prefix not in held):
+                continue
+            if is_key_prefix(prefix):  # a member may have very many other keys
+                for suffix in changes.record_suffixes:
+                    if isinstance(held, bytes) or prefix + suffix in held:
+                        slots.add(prefix + suffix)
+            else:
+                slots.update(slot for slot in changes.slots(member) if slot.startswith(prefix))
         return [version for slot in slots if (version := self.cell((space, member, slot)))]
 
     def members(self, space: bytes, first: bytes) -> Iterator[bytes]:
@@ -352,27 +368,6 @@ class View(NamedTuple):
     def late(self) -> set[bytes]:
         """The closed windows that may have changed."""
         return set(chain.from_iterable(memtable.late.copy() for memtable in self.memtables))
-
-    def changes_after(
-        self, lsn: int, limit: int
-    ) -> list[tuple[int, Row | None, Total | None]] | None:
-        """At most `limit` changes above an lsn: see SqliteSnapshot.changes_after.
-
-        None where the memtables do not have all of it.
-        """
-        if not self.has_log_after(lsn):
-            return None
-        changes: list[tuple[int, Row | None, Total | None]] = []
-        for at, key, version in islice(self.log_after(lsn), limit):
-            row = None if version is None else version.row(key[0])
-            total: Total | None = None
-            if row is not None and key[2][0] in TALLIED_KINDS and not is_own(key[0]):
-                known = self.total(key[:2])
-                if known is None:
-                    return None
-                total = known.total
-            changes.append((at, row, total))
-        return changes
 
     def has_log_after(self, lsn: int) -> bool:
         """Whether the memtables have all changes above an lsn."""

@@ -244,10 +244,14 @@ class SqliteSnapshot(Tables):
     # --- cells in order -------------------------------------------------------------------------
 
     def _cells(
-        self, space: bytes, first: tuple[bytes, bytes], before: tuple[bytes, bytes] | None = None
+        self,
+        space: bytes,
+        first: tuple[bytes, bytes],
+        before: tuple[bytes, bytes] | None = None,
+        page: int = 0,
     ) -> Iterator[Cell]:
         """The cells of a space from one (member, slot) on, up to before another or to the end."""
-        stored = super()._cells(space, first, before)
+        stored = super()._cells(space, first, before, page)
         changed = self._changed(space, first, before)
         following = next(changed, None)
         return stored if following is None else _merged(stored, following, changed)

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from agent.crdt.cell import Key, Row, row_of
 from agent.crdt.fingerprint import Stored, fingerprint
-from agent.store.lookup import above
+from agent.store.lookup import above, fetch_all
 from agent.store.runs import Runs, stored_sums
 
 CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
@@ -52,19 +52,45 @@ class Tables:
         return stored_sums(self._db, self._runs[space]).cells
 
     def _cells(
-        self, space: bytes, first: tuple[bytes, bytes], before: tuple[bytes, bytes] | None = None
+        self,
+        space: bytes,
+        first: tuple[bytes, bytes],
+        before: tuple[bytes, bytes] | None = None,
+        page: int = 0,
     ) -> Iterator[Cell]:
-        """The cells of a space from one (member, slot) on, up to before another or to the end."""
-        runs, bounds = self._runs[space], (*first, *(before or (None, None)))
+        """The cells of a space from one (member, slot) on, up to before another or to the end.
+
+        Args:
+            page: how many to fetch at once, which is faster under load (lookup.py); 0 streams them.
+        """
+        runs = self._runs[space]
         bound = "" if before is None else " AND (member, slot) < (?3, ?4)"
-        select = f"SELECT {CELL_COLUMNS} FROM cells WHERE (member, slot) >= (?1, ?2){bound}"  # noqa: S608 -- constants
-        cursors = []
+        cells = f"FROM cells WHERE (member, slot) >= (?1, ?2){bound}"
+        cursors: list[Iterator[Cell]] = []
         for start in range(0, len(runs), MERGED_RUNS_MAX):
             part = runs[start : start + MERGED_RUNS_MAX]
             # SQLite merges the sorted runs as they are read.
-            query = " UNION ALL ".join(f"{select} AND space = ?{5 + i}" for i in range(len(part)))
-            cursors.append(self._db.execute(f"{query} ORDER BY member, slot", (*bounds, *part)))
+            sources = (f"{cells} AND space = ?{5 + i}" for i in range(len(part)))
+            source = f" UNION ALL SELECT {CELL_COLUMNS} ".join(sources) + " ORDER BY member, slot"
+            values = (*(before or (None, None)), *part)
+            cursors.append(
+                self._pages(source, first, values, page)
+                if page
+                else self._db.execute(f"SELECT {CELL_COLUMNS} {source}", (*first, *values))
+            )
         return cursors[0] if len(cursors) == 1 else iter(merge(*cursors, key=lambda cell: cell[:2]))
+
+    def _pages(
+        self, source: str, first: tuple[bytes, bytes], values: tuple[object, ...], size: int
+    ) -> Iterator[Cell]:
+        while True:
+            cells = fetch_all(
+                self._db, CELL_COLUMNS, f"{source} LIMIT ?", (*first, *values, size + 1)
+            )
+            yield from cells[:size]
+            if len(cells) <= size:
+                return
+            first = cells[size][:2]
 
     def stored_after(
         self, space: bytes, after: tuple[bytes, bytes], upto: tuple[bytes, bytes] | None, limit: int
@@ -74,7 +100,7 @@ class Tables:
         At most `limit`, in the order of their keys, as they stand.
         """
         before = None if upto is None else _next(upto)
-        cells = self._cells(space, _next(after), before)
+        cells = self._cells(space, _next(after), before, limit)
         rows = ((row_of((space, *cell[:7])), *cell[7:]) for cell in islice(cells, limit))
         return [Stored(row, mark or fingerprint(row), lsn) for row, mark, lsn in rows]
 

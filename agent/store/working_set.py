@@ -43,15 +43,7 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     )
     changed = _changed_members(view, reads)
     newer: dict[Key, Row | None] = {}
-    for key in reads.cells:
-        if key[1] in changed and (version := view.cell(key)):
-            newer[key] = version.row(key[0])
-    stored_members = []
-    for member in reads.totals:
-        if member[1] in changed and (version := view.total(member)):
-            loaded.totals[member] = version.total
-        else:
-            stored_members.append(member)
+    stored_members = _load_changed(view, changed, loaded, newer)
     _load_totals(runs, stored_members, loaded)
     has_counters = set(stored_members)
     stored_cells = [
@@ -64,7 +56,7 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     _load_cells(runs, index, stored_cells, loaded)
     grouped = _stored_groups(runs, index, reads)
     for group in reads.groups:
-        if group[1] in changed:
+        if group[1] in changed[group[0]]:
             for version in view.versions_of(group):
                 grouped.setdefault(group, {})[(*group[:2], version.slot)] = version.row(group[0])
     for group, rows in grouped.items():
@@ -74,8 +66,8 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     return loaded
 
 
-def _changed_members(view: View, reads: ReadSet) -> set[bytes]:
-    """The members that a memtable may know. Set operations rule out most of them in bulk."""
+def _changed_members(view: View, reads: ReadSet) -> dict[bytes, set[bytes]]:
+    """By space, the members that a memtable may know. This rules out most reads in bulk."""
     by_space: dict[bytes, list[bytes]] = {}
     for keys in (reads.cells, reads.totals, reads.groups):
         for key in keys:
@@ -83,11 +75,34 @@ def _changed_members(view: View, reads: ReadSet) -> set[bytes]:
                 by_space[key[0]].append(key[1])
             except KeyError:
                 by_space[key[0]] = [key[1]]
-    changed: set[bytes] = set()
+    changed = {space: set[bytes]() for space in by_space}
     for space, members in by_space.items():
         for changes in view.changes_in(space):
-            changed.update(filter(changes.members.__contains__, members))
+            changed[space].update(filter(changes.members.__contains__, members))
     return changed
+
+
+def _load_changed(
+    view: View, changed: dict[bytes, set[bytes]], loaded: WorkingSet, newer: dict[Key, Row | None]
+) -> list[MemberKey]:
+    """Read totals into `loaded` and cells into `newer` from memory; returns the missing totals."""
+    cells, totals, missing = loaded.cells, loaded.totals, []
+    for owner in totals:
+        space, member = owner
+        if member not in changed[space]:
+            missing.append(owner)
+        elif version := view.sole_version(space, member):
+            totals[owner] = version.total
+            if (key := (space, member, version.slot)) in cells:
+                newer[key] = version.row(space)
+        elif version := view.total(owner):
+            totals[owner] = version.total
+        else:
+            missing.append(owner)
+    for key in cells:
+        if key[1] in changed[key[0]] and key not in newer and (version := view.cell(key)):
+            newer[key] = version.row(key[0])
+    return missing
 
 
 def _load_totals(runs: Runs, members: Sequence[MemberKey], loaded: WorkingSet) -> None:

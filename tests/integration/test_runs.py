@@ -102,6 +102,9 @@ def check_snapshot(snapshot, plain):
     rows = sorted(plain.values())
     assert snapshot.spaces() == sorted({row.space for row in rows})
     assert [row for space in SPACES for row in snapshot.rows_in(space)] == rows
+    for space in SPACES:
+        page = snapshot.stored_after(space, (b"m1", b""), None, 4)
+        assert [c.row for c in page] == [r for r in rows if r[0] == space and r[1] >= b"m1"][:4]
     assert sorted(row for _, row in log_of(snapshot)) == rows
     assert sorted(row for _, row, _ in snapshot.changes_after(0, 10**6) if row) == rows
     assert [snapshot.cell(row.key)[0] for row in rows] == rows

@@ -139,9 +139,8 @@ def test_groups_are_sought_and_not_scanned(on_disk: SqliteBench) -> None:
         plan = on_disk.store._db.execute(
             f"EXPLAIN QUERY PLAN {statement}", [1, b"m", b"F", b"G"] * keys
         )
-        assert "SEARCH t USING PRIMARY KEY (space=? AND member=? AND slot>? AND slot<?)" in [
-            step[3] for step in plan
-        ]
+        seek = " t USING PRIMARY KEY (space=? AND member=? AND slot>? AND slot<?)"
+        assert any(step[3].startswith("SEARCH") and step[3].endswith(seek) for step in plan)
 
 
 @pytest.mark.parametrize("flushes", [False, True])
