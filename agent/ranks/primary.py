@@ -182,7 +182,7 @@ class Finder:
         raise NoServerError(f"could not discover the primary from {names}{cause}")
 
     async def _request(self, address: Address) -> list[Address]:
-        async with Redis(
+        server = Redis(
             host=address[0],
             port=address[1],
             socket_timeout=ASK_S,
@@ -191,8 +191,11 @@ class Finder:
             protocol=2,
             driver_info=None,
             **self._settings,
-        ) as server:
+        )
+        try:
             return await self._ask(server, address)
+        finally:  # redis-py's own __aexit__ leaks the connection if it is cancelled
+            await asyncio.shield(server.aclose())
 
     async def _ask(self, server: Redis, here: Address) -> list[Address]:
         ask: Any = server.execute_command

@@ -90,7 +90,7 @@ def _are_complete(placed: BoardWindow, rows: Sequence[Ranked]) -> bool:
     """Whether rows with millisecond ticks have no data, and neither score nor time is clamped."""
     encoding = placed.encoding
     last_ms = encoding.epoch_ms + (1 << encoding.b - encoding.headroom) - 1
-    return placed.board.scoring.register is None and all(
+    return placed.definition.rule_type.register is None and all(
         not row.clamped and row.reached_ms and encoding.epoch_ms < row.reached_ms < last_ms
         for row in rows
     )

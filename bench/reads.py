@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
-import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator
@@ -23,14 +21,14 @@ from cluster.local_ring.latency import until_included
 from cluster.local_ring.rank_servers import cluster
 from cluster.local_ring.ring import LocalRing, RingError
 
-BOARD, BASELINE = "season", "14b558d"
+BOARD = "season"
 MEMBERS, CONNECTIONS, BATCH = 200_000, 64, 10_000
 ROUNDS, WARM_UP_S, START_S = 3, 0.3, 30
 QUERIES = {"exact": "?exact=true", "estimated": "?exact=false"}
 AIMS = {4: {"exact": 0.7}, 16: {"exact": 0.4, "estimated": 0.6}}
 
 
-async def region(folder: Path, scale: Scale) -> list[Figure]:
+async def reads(folder: Path, scale: Scale) -> list[Figure]:
     """Measure each configuration in alternating rounds with one shard on one Valkey."""
     members, figures = min(MEMBERS, scale.population), []
 
@@ -49,15 +47,14 @@ async def region(folder: Path, scale: Scale) -> list[Figure]:
     with Clients() as clients:
         async with _region(folder / "1", members, 1) as single:
             reference, name = (single, QUERIES["exact"]), "rank reads, 1 shard"
-            if await asyncio.to_thread(_extract_baseline, folder / "source"):
-                async with _baseline(folder / "baseline", folder / "source", members) as old:
+            if (source := scale.compare_with) is not None:
+                async with _baseline(folder / "baseline", source, members) as old:
                     now, then = await measure(reference, (old, QUERIES["exact"]))
-                figures.append(Figure(name, "reads/s", now, Aim(1.5), {BASELINE: then}, BASELINE))
-            else:
-                (now,) = await measure(reference)
                 figures.append(
-                    Figure(name, "reads/s", now, note=f"{BASELINE} is not in Git history")
+                    Figure(name, "reads/s", now, Aim(1.5), {source.name: then}, source.name)
                 )
+            else:
+                figures.append(Figure(name, "reads/s", (await measure(reference))[0]))
             for servers in ("one Valkey", "Cluster"):
                 for shards, aims in AIMS.items():
                     queries = {mode: QUERIES[mode] for mode in aims}
@@ -98,18 +95,6 @@ async def _region(
         yield ring["bench"]
 
 
-def _extract_baseline(target: Path) -> bool:
-    """Extract the baseline's server code; False without Git or in a shallow clone."""
-    target.mkdir()
-    command = ["git", "archive", "--output", f"{target}.zip", BASELINE, "agent"]
-    try:
-        subprocess.run(command, cwd=Path(__file__).parents[1], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
-        return False
-    shutil.unpack_archive(f"{target}.zip", target)
-    return True
-
-
 @asynccontextmanager
 async def _baseline(folder: Path, source: Path, members: int) -> AsyncIterator[LocalAgent]:
     ring = LocalRing([], folder=folder, settings={"ring": {"shards": 1}})
@@ -122,7 +107,7 @@ async def _baseline(folder: Path, source: Path, members: int) -> AsyncIterator[L
             deadline_s = time.monotonic() + START_S
             while await agent.why_not_ready(session):
                 if time.monotonic() > deadline_s:
-                    raise RingError(f"{BASELINE} did not start:\n{agent.end_of_log}")
+                    raise RingError(f"the agent in {source} did not start:\n{agent.end_of_log}")
                 await asyncio.sleep(0.1)
             await _fill(agent, members)
             yield agent
