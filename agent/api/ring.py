@@ -26,6 +26,7 @@ from agent.gossip.incidents import REPORTED_S
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.ring_secret import name_of_secret
 from agent.limits import PEER_MESSAGE_BYTES_MAX
+from agent.region.diagnosis import pending_of, problems_of
 from agent.replica.departure import Phase
 from agent.replica.exchange import NO_BOOT
 from agent.replica.membership import RingAgent
@@ -185,6 +186,13 @@ class RanksAnswer(msgspec.Struct):
     to_fill: int | None
 
 
+class RingProblem(msgspec.Struct):
+    """A condition that needs an operator, and the suggested fix. For alarms, `what` has both."""
+
+    what: str
+    do: str
+
+
 class RingAnswer(msgspec.Struct):
     """The ring as known to the responding agent, named in `agent`.
 
@@ -195,6 +203,8 @@ class RingAnswer(msgspec.Struct):
     refuses: why client writes are rejected, by cause; empty when they are accepted.
     finals: certification progress.
     leaving: null unless this agent is leaving.
+    problems: everything that needs an operator, including alarms; empty when healthy.
+    pending: conditions that normally end without an operator.
     """
 
     ring: str
@@ -211,6 +221,14 @@ class RingAnswer(msgspec.Struct):
     joining: list[JoinerAnswer]
     members: list[RingAgentAnswer]
     matrix: list[LagAnswer]
+    problems: list[RingProblem] = []
+    pending: list[str] = []
+
+    def diagnosed(self) -> RingAnswer:
+        """Return a copy with `problems` and `pending` derived from the other fields."""
+        document = msgspec.to_builtins(self)
+        problems = [RingProblem(*problem) for problem in problems_of(document)]
+        return msgspec.structs.replace(self, problems=problems, pending=pending_of(document))
 
 
 @Route("POST", "/v1/peer", None, codes=("too_large",), media="application/octet-stream")
@@ -250,7 +268,7 @@ def _merged(call: Call, parts: Sequence[RingAnswer | None]) -> RingAnswer:
         joining=list(chain(*(part.joining for part in known))),
         members=[_of_shards(name, merged.agent, known) for name in names],
         matrix=[_worst_lag(*pair, known) for pair in pairs],
-    )
+    ).diagnosed()
 
 
 def _most(parts: Sequence[FinalsStatus]) -> FinalsStatus:
@@ -341,7 +359,7 @@ async def show_ring(call: Call) -> RingAnswer:
         ],
         members=members,
         matrix=list(_matrix(services, contacts, now_ms)),
-    )
+    ).diagnosed()
 
 
 def stamps_of_agents(snapshot: SqliteSnapshot) -> dict[str, tuple[int, int]]:

@@ -11,15 +11,14 @@ const MAP_REGIONS_MAX = 5; // with more, the lines' labels cover each other: the
 export function Ring() {
   const { data: ring, problem, loadedAt } = usePolled(() => get("v1/ring"), EVERY_MS);
   if (!ring) return html`<${ProblemBox} problem=${problem} />`;
-  const { sentence, problems } = summaryOf(ring);
+  const { problems, pending } = ring;
   const notes = notesOf(ring);
   return html`
-    <${Verdict} sentence=${sentence} good=${!problems.length} seenFrom=${ring.agent}
-      problem=${problem} loadedAt=${loadedAt} />
-    ${problems.map(({ title, advice, detail }) => html`<article class="problem" key=${title}>
-      <strong>${title}</strong>
+    <${Verdict} sentence=${summaryOf(ring)} good=${!problems.length} pending=${pending}
+      seenFrom=${ring.agent} problem=${problem} loadedAt=${loadedAt} />
+    ${problems.map(({ what, do: advice }) => html`<article class="problem" key=${what}>
+      <strong>${what}</strong>
       ${advice && html`<p>${advice}</p>`}
-      ${detail && html`<p><code>${detail}</code></p>`}
     </article>`)}
     <${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />
     <${Agents} agents=${ring.members.filter((member) => member.status !== "removed")} />
@@ -29,9 +28,10 @@ export function Ring() {
     </article>`}`;
 }
 
-function Verdict({ sentence, good, seenFrom, problem, loadedAt }) {
-  const advice = good ? "No action needed." : "See the problems and suggested fixes below.";
-  const isGood = good && !problem;
+function Verdict({ sentence, good, pending, seenFrom, problem, loadedAt }) {
+  let advice = pending.length ? `In progress: ${pending.join("; ")}.` : "No action needed.";
+  if (!good) advice = "See the problems and suggested fixes below.";
+  const isGood = good && !pending.length && !problem;
   return html`<section class=${`verdict ${isGood ? "good" : "bad"}`} aria-live="polite">
     <span class="sign" aria-hidden="true">${isGood ? "✓" : "!"}</span>
     <div>
@@ -132,7 +132,8 @@ function Agents({ agents }) {
       <tbody>${agents.map((agent) => html`<tr key=${agent.name}>
         <th scope="row">${agent.name}</th>
         <td>${agent.region}</td>
-        <td>${stateOf(agent)}</td>
+        <td>${stateOf(agent)}
+          ${agent.contact?.state !== "ok" && html` <small>${agent.contact?.last_error}</small>`}</td>
         <td>${span(agent.lag_ms)}</td>
         <td>${agent.version}</td>
       </tr>`)}</tbody>

@@ -5,7 +5,8 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from cluster.commands.ring_problems import GONE, is_new, ranks_of, told, under_way, wrong
+from agent.region.diagnosis import GONE, is_new, ranks_of
+from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.terminal import Table, lag_text, plural, safe
 
 IMPOSSIBLE_SHOWN_MAX = 20

@@ -8,8 +8,9 @@ from typing import Any
 
 import click
 
+from agent.region.diagnosis import GONE, Problem, ranks_of
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, token_option
-from cluster.commands.ring_problems import GONE, Problem, ranks_of, told, under_way, wrong
+from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.ring_tables import COLUMNS_MIN, agents
 from cluster.commands.terminal import (
     CheckError,

@@ -302,11 +302,11 @@ async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: 
     await expect(heading).to_contain_text("all in sync")
     database = ring["us"].data_dir / DATABASE
     moved = database.rename(database.with_name("moved"))  # as bad as a full disk
-    await expect(page.get_by_text("us refuses writes")).to_be_visible()
+    await expect(page.get_by_text("us rejects writes")).to_be_visible()
     await page.goto(ring["us"].url)
     await expect(page.get_by_role("alert")).to_have_count(0)
     await expect(page.locator(".problem")).to_have_count(1)
-    await expect(page.locator(".problem")).to_contain_text("us refuses writes")
+    await expect(page.locator(".problem")).to_contain_text("us rejects writes")
     moved.rename(database)
     await page.goto(ring["eu"].url)
     await expect(page.locator(".problem")).to_have_count(0)
@@ -314,8 +314,8 @@ async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: 
     assert process is not None
     process.send_signal(signal.SIGSTOP)
     await expect(heading).to_contain_text("but us cannot be reached")
-    await expect(page.get_by_text("us has not responded for")).to_be_visible()
-    await expect(page.get_by_text("Regions accept writes independently")).to_be_visible()
+    await expect(page.get_by_text(re.compile("us (has not responded|is down)"))).to_be_visible()
+    await expect(page.get_by_text("No action needed")).to_have_count(0)
     process.send_signal(signal.SIGCONT)
     await expect(heading).to_contain_text("all in sync")
     board = await page.context.new_page()

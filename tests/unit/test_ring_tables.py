@@ -239,3 +239,15 @@ def test_what_waits_to_be_certified_is_said() -> None:
     assert "final standings of 1 window" in text
     assert "2 windows changed" in text
     assert "certification is waiting: full" in text
+
+
+def test_the_agents_own_diagnosis_is_shown_escaped():
+    document = answer() | {"problems": [{"what": "new\x1b[2J", "do": "fix it"}]}
+    assert wrong(document) == [("new\\x1b[2J", "fix it")]
+
+
+def test_rejected_writes_and_blocked_certification_are_problems():
+    finals = answer()["finals"] | {"trouble": "disk error"}
+    rejected, blocked = wrong(answer(refuses={"removed": "it was removed"}, finals=finals))
+    assert "it was removed" in rejected.what
+    assert "disk error" in blocked.what

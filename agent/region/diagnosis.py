@@ -1,0 +1,157 @@
+"""Health diagnosis: the problems and pending work that a `GET /v1/ring` response implies.
+
+The agent adds the result to that response. This module works on plain JSON and imports nothing
+slow, so that the CLI can also apply it to the response of an older agent.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+OLD_MS = 30_000  # older ranks are a problem
+GONE = ("left", "removed")
+
+
+class Problem(NamedTuple):
+    """A problem and its suggested fix. For an alarm, `what` contains both."""
+
+    what: str
+    do: str = ""
+
+
+def problems_of(ring: dict[str, Any]) -> list[Problem]:
+    """List the conditions that need an operator."""
+    problems = [
+        Problem(
+            f"{name} is down",
+            "start the agent or restore connectivity; it catches up automatically. If it is"
+            f" permanently lost, run 'tallyring ring remove {name}'",
+        )
+        for name in _silent(ring, "down")
+    ]
+    problems += [
+        Problem(
+            f"{ring['agent']} and {each['name']} have different secrets and cannot"
+            " authenticate each other",
+            "install the same ring.secret on both; 'tallyring ring status' shows an agent's"
+            " secret ID. Replication resumes automatically",
+        )
+        for each in _peers(ring)
+        if _has_other_secret(each)
+    ]
+    problems += [
+        Problem(
+            f"{each['name']} was never reached",
+            f"check that it is running and that {ring['agent']} can reach {each['url']}",
+        )
+        for each in _peers(ring)
+        if not _met(each) and not is_new(each) and not _has_other_secret(each)
+    ]
+    seeds = [] if _peers(ring) else ring["identity"]["unread"]
+    if seeds:
+        problems.append(
+            Problem(
+                f"{ring['agent']} has no peers and is waiting for its seeds: " + ", ".join(seeds),
+                "start the seeds, or correct ring.seeds or the ring secret; agents join"
+                " automatically",
+            )
+        )
+    problems += [Problem(alarm) for alarm in ring["alarms"]]
+    problems += peer_problems(ring)
+    problems += [
+        Problem(f"writes are rejected: {detail}", "send writes to another agent")
+        for cause, detail in ring.get("refuses", {}).items()
+        if cause != "leaving" and not any(detail in alarm for alarm in ring["alarms"])
+    ]
+    if trouble := ring.get("finals", {}).get("trouble"):
+        problems.append(
+            Problem(f"final standings cannot be certified: {trouble}", "check the agent's log")
+        )
+    if ring["leaving"] is not None:
+        problems.append(
+            Problem(
+                "this agent is leaving the ring and rejects writes",
+                "send writes to another agent; this one exits after replicating its data",
+            )
+        )
+    ranks = ranks_of(ring)
+    if ranks["state"] in ("starting", "rebuilding"):
+        total = "" if ranks["to_fill"] is None else f", {ranks['filled']:,} of {ranks['to_fill']:,}"
+        problems.append(
+            Problem(
+                f"the region's ranks are being rebuilt{total}; reads return 503 meanwhile",
+                "wait, or read from another region",
+            )
+        )
+    elif not ring["alarms"] and (ranks["lag_ms"] or 0) > OLD_MS:
+        problems.append(
+            Problem(
+                f"the region's ranks are {ranks['lag_ms'] / 1000:.0f} s old",
+                "check the load on Redis, then on the agent",
+            )
+        )
+    return problems
+
+
+def ranks_of(ring: dict[str, Any]) -> dict[str, Any]:
+    """The state of the region's Redis, which the first release does not report."""
+    ranks: dict[str, Any] = ring.get("ranks", {"state": "not reported", "lag_ms": None})
+    return ranks
+
+
+def peer_problems(ring: dict[str, Any]) -> list[Problem]:
+    """What is wrong with the service of other regions, as their agents told this one."""
+    contacts = [each["contact"] for each in _peers(ring) if _met(each)]
+    return [
+        Problem(alarm)
+        for contact in contacts
+        if contact["state"] != "down"
+        for alarm in contact.get("alarms", ())
+    ]
+
+
+def pending_of(ring: dict[str, Any]) -> list[str]:
+    """The conditions that end without an operator."""
+    waits = [f"{name} has not responded for several seconds" for name in _silent(ring, "suspect")]
+    waits += [f"{each['name']} has not been reached yet" for each in _peers(ring) if is_new(each)]
+    for each in _peers(ring):
+        left = (each["contact"] or {}).get("rows_left")
+        if left:
+            waits.append(
+                f"{left:,} {'row' if left == 1 else 'rows'} left to fetch from {each['name']}"
+            )
+    waits += [f"{new['name']} is joining" for new in ring["joining"]]
+    if not ring["identity"]["complete"] and not waits:
+        waits.append("this agent is catching up with its peers")
+    return waits
+
+
+def _peers(ring: dict[str, Any]) -> list[dict[str, Any]]:
+    """The agents that this agent should reach."""
+    me = ring["agent"]
+    return [each for each in ring["members"] if each["name"] != me and each["status"] not in GONE]
+
+
+def _met(member: dict[str, Any]) -> bool:
+    return member["contact"] is not None and member["contact"]["last_exchange"] is not None
+
+
+def is_new(member: dict[str, Any]) -> bool:
+    """Whether an agent was not reached yet, and joined only seconds ago."""
+    return not _met(member) and (member["contact"] or {}).get("state") == "ok"
+
+
+def _has_other_secret(member: dict[str, Any]) -> bool:
+    """Whether an agent can't be read because it does not accept this one's secret."""
+    contact = member["contact"] or {}
+    silent = contact.get("state") == "down" or not (_met(member) or is_new(member))
+    return silent and contact.get("last_error_code") == "unauthorized"
+
+
+def _silent(ring: dict[str, Any], state: str) -> list[str]:
+    """The agents that were met and are `suspect` or `down` now, unless they refuse this one."""
+    return [
+        each["name"]
+        for each in _peers(ring)
+        if _met(each) and each["contact"]["state"] == state and not _has_other_secret(each)
+    ]
