@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from redis.asyncio import Redis
 
 from agent.boards.windows.record_buckets import keys_space
 from agent.boards.windows.routing import WindowRouting
@@ -18,6 +19,7 @@ from agent.crdt import idempotency_record
 from agent.crdt.cell import Row, row_of
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
+from agent.ranks.keys import Keys
 from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
 from bench import requests
@@ -96,6 +98,15 @@ def segments_of(agent: LocalAgent) -> list[Path]:
     return sorted(agent.data_dir.glob(f"{DATABASE}{SUFFIX}*"))
 
 
+def journal_bytes(agent: LocalAgent) -> int:
+    """Return the size of the journal."""
+    size = 0
+    for path in segments_of(agent):
+        with suppress(FileNotFoundError):  # flushed meanwhile
+            size += path.stat().st_size
+    return size
+
+
 async def start_ring(
     stack: AsyncExitStack,
     folder: Path,
@@ -125,6 +136,8 @@ async def populate(ring: LocalRing, name: str, players: int, keys: int, at_ms: i
     await ring.stop(name)
     database = ring[name].data_dir / DATABASE
     await asyncio.to_thread(fill, database, _rows(database, players, keys, at_ms))
+    async with Redis.from_url(ring[name].redis_url) as redis:
+        await redis.delete(Keys().watermark)  # a rebuild is faster than following the whole log
     await ring.start(name, START_S)
     await drain(ring[name])
 
@@ -152,12 +165,14 @@ class Monitor:
 
     agent: LocalAgent
     peak_bytes: int = 0
+    peak_journal_bytes: int = 0
     segments: set[Path] = field(default_factory=set)
 
     async def run(self) -> None:
         """Sample until cancelled."""
         while True:
             self.peak_bytes = max(self.peak_bytes, self.agent.resident_bytes)
+            self.peak_journal_bytes = max(self.peak_journal_bytes, journal_bytes(self.agent))
             self.segments.update(segments_of(self.agent))
             await asyncio.sleep(POLL_S)
 

@@ -26,7 +26,7 @@ from cluster.local_ring.ring import LocalRing
 KEYS_PER_PLAYER, KEYS_MAX = 4, 4_000_000
 ROUNDS = 3
 # Length of a round by results per request, in multiples of `Scale.seconds`.
-AGENT_TURN, SERVICE_TURN, PGBENCH_TURN = {BATCH: 17, 1: 2.5}, {BATCH: 6, 1: 2}, 1
+AGENT_TURN, SERVICE_TURN, PGBENCH_TURN = {BATCH: 24, 1: 2.5}, {BATCH: 6, 1: 2}, 1
 REQUIRED_RATIO = {BATCH: 0.4, 1: 0.7}
 SERVICE, PGBENCH = "postgresql service", "bare pgbench"
 
@@ -49,7 +49,7 @@ async def match(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         live_keys = await game.metric(ring["bench"], "tallyring_facts")
         yield monitor.memory("peak memory of the main process", live_keys)
         with suspended(*(baseline.pids if baseline else ())):
-            yield await _recovery(ring, clients, players)
+            yield await _recovery(ring, clients, players, monitor.peak_journal_bytes)
 
 
 async def _in_turns(
@@ -90,19 +90,12 @@ async def _in_turns(
         yield Figure("disk writes per batched result", "bytes", (cost.written,), budget)
 
 
-async def _recovery(ring: LocalRing, clients: Clients, players: int) -> Figure:
-    """Kill the agent when its journal is as long as it got before the previous flush ended."""
-    agent, size, longest, flushed = ring["bench"], 0, 0, False
-    for seed in count(10_000):
-        await clients.drive(match_results(players, seed).at(agent.port, 0.25))
-        with suspended(pid_of(agent)):
-            size = sum(path.stat().st_size for path in game.segments_of(agent))
-        if flushed and size >= 0.8 * longest and len(game.segments_of(agent)) > 1:
-            break
-        if size < longest:
-            flushed = True
-            longest -= longest // 200  # the next peak may be lower
-        longest = max(longest, size)
+async def _recovery(ring: LocalRing, clients: Clients, players: int, peak_bytes: int) -> Figure:
+    """Kill the agent during a flush, when its journal is close to the longest of the rounds."""
+    agent, seeds, full_bytes = ring["bench"], count(10_000), 0.9 * peak_bytes
+    while (size := game.journal_bytes(agent)) < full_bytes or len(game.segments_of(agent)) < 2:
+        await clients.drive(match_results(players, next(seeds)).at(agent.port, 0.25))
+        full_bytes *= 0.999  # that peak may not recur
     keys = await game.metric(agent, "tallyring_facts")
     ring.kill("bench")
     began, starting = time.monotonic(), asyncio.create_task(ring.start("bench", game.START_S))

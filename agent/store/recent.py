@@ -39,9 +39,9 @@ class Recent(NamedTuple):
     def after(self, before: State, outcome: Outcome) -> Recent:
         """Return the tail after a commit.
 
-        It restarts whenever cells may have been deleted, so that it never brings them back.
+        It restarts when cells are deleted, so that it never brings them back.
         """
-        if outcome.deleted or outcome.state.marks is not before.marks:
+        if outcome.deleted:
             return Recent()
         if not outcome.rows:
             return self
