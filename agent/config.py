@@ -49,9 +49,10 @@ class AgentSection:
     clock: str = "system"
     clock_shift_ms: int = 0
     disk_free_min_bytes: int = 64 * 2**20
-    facts_max: int = 20_000_000
+    facts_max: int = 50_000_000
     log_level: str = "info"
     run: str = ""
+    listen_base: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +145,18 @@ class ApiSection:
     rank_wait_s: float = 0.5
     after_wait_s: float = 2.0
     shard_read_s: float = 1.0
+    cache_top_pages: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TlsSection:
+    """[tls]: encryption for clients and peers."""
+
+    cert_file: Path | None = None
+    key_file: Path | None = None
+    ca_file: Path | None = None
+    mutual: bool = False
+    allow_plaintext: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +172,7 @@ class Config:
     keeping: KeepingSection = field(default_factory=KeepingSection)
     auth: AuthSection = field(default_factory=AuthSection)
     api: ApiSection = field(default_factory=ApiSection)
+    tls: TlsSection = field(default_factory=TlsSection)
 
     @property
     def name(self) -> str:
@@ -174,7 +188,8 @@ class Config:
     @property
     def advertise(self) -> str:
         """The URL under which peers reach this agent, without a trailing slash."""
-        return (self.ring.advertise or f"http://{self.agent.listen}").rstrip("/")
+        scheme = "https" if self.tls.cert_file else "http"
+        return (self.ring.advertise or f"{scheme}://{self.agent.listen}").rstrip("/")
 
     @property
     def advertises_wildcard(self) -> bool:
@@ -265,6 +280,8 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
     try:
         if from_text and hint in (int, float):
             value = hint(value)
+        elif from_text and hint is bool:
+            value = msgspec.convert(value, bool, strict=False)
         elif from_text and hint == tuple[str, ...]:
             value = [item.strip() for item in value.split(",") if item.strip()]
         return msgspec.convert(value, hint, dec_hook=path)
@@ -310,6 +327,7 @@ def _check(config: Config) -> None:
         raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
     _check_origins(config)
     _check_shards(config)
+    _check_tls(config)
     if config.agent.clock not in ("system", "manual"):
         raise ConfigError(
             "agent.clock", f"expected 'system' or 'manual', got {config.agent.clock!r}"
@@ -329,7 +347,7 @@ def _check_positive(config: Config) -> None:
         section = getattr(config, section_name)
         for setting in fields(section):
             value = getattr(section, setting.name)
-            if not isinstance(value, int | float) or setting.name == "port":
+            if type(value) not in (int, float) or setting.name == "port":
                 continue
             if setting.name == "late_ms_max" and value == 0:
                 continue
@@ -364,6 +382,29 @@ def _check_shards(config: Config) -> None:
         raise ConfigError(
             "agent.listen", "port 0 cannot be used with shards, which listen on consecutive ports"
         )
+
+
+def _check_tls(config: Config) -> None:
+    tls = config.tls
+    for setting, required in (
+        ("cert_file", "key_file"),
+        ("key_file", "cert_file"),
+        ("mutual", "cert_file"),
+        ("mutual", "ca_file"),
+    ):
+        if getattr(tls, setting) and not getattr(tls, required):
+            raise ConfigError(f"tls.{required}", f"required when tls.{setting} is set")
+    if tls.cert_file and (tls.mutual or not tls.allow_plaintext):
+        for field_name, url in (
+            ("ring.advertise", config.advertise),
+            *((f"ring.machines[{i}]", url) for i, url in enumerate(config.ring.machines)),
+        ):
+            if urlsplit(url).scheme != "https":
+                raise ConfigError(
+                    field_name,
+                    f"{url} must be an https:// URL, because this agent requires TLS",
+                    hint="while switching to TLS, set tls.allow_plaintext and leave tls.mutual off",
+                )
 
 
 def _check_origins(config: Config) -> None:

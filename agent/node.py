@@ -25,6 +25,8 @@ import uvloop
 from aiohttp import web
 
 from agent.api.history import take_samples
+from agent.api.http.tls_site import TlsSite
+from agent.api.probes import wait_for_leaving_shards
 from agent.api.server import AgentServer
 from agent.api.services import Services
 from agent.config import Config
@@ -66,6 +68,7 @@ from agent.store.private import UMASK, exposed, make_private
 from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, file_id, read_token, write_token
+from agent.tls import tls_of
 
 if TYPE_CHECKING:  # optional at run time
     from _typeshed import ReadableBuffer
@@ -107,23 +110,24 @@ def prepare(config: Config, path: Path) -> None:
         hint = "set ring.advertise to a URL that peers can reach before adding another agent"
         log.warning("advertise_missing", url=config.advertise, hint=hint)
     with_password = path if "@" in config.redis.url else None
-    for file in exposed((config.ring.secret_file, config.auth.tokens_file, with_password)):
+    secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
+    for file in exposed(secrets):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
 
 
-def run_agent(config: Config) -> bool:
+def run_agent(config: Config, local_shards: Sequence[int]) -> bool:
     """Run one agent until SIGTERM or SIGINT, or raise why it can't run.
 
-    Returns whether it has ended by itself, as it has left the ring.
+    `local_shards` are all shards of this machine. Returns whether the agent has left the ring.
     """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_run_until_stopped(config))
+        return runner.run(_run_until_stopped(config, local_shards))
 
 
-async def _run_until_stopped(config: Config) -> bool:
+async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> bool:
     running = asyncio.current_task()
     assert running is not None
 
@@ -137,7 +141,7 @@ async def _run_until_stopped(config: Config) -> bool:
     left = asyncio.Event()
     try:
         with suppress(asyncio.CancelledError):  # a signal is how an agent is meant to end
-            await _run(config, left)
+            await _run(config, local_shards, left)
     except* StoreError as group:
         failure = first_error(group)
     if failure is not None:  # not above: what is raised there is put into a group again
@@ -160,7 +164,7 @@ class _Opened(NamedTuple):
     tracing: Tracing | None
 
 
-async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
+async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Opened:
     """Lock the data folder, listen, and settle which identity this agent has."""
     tracing = start_tracing(config.name)
     if tracing is not None:
@@ -171,19 +175,23 @@ async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
     ring_secrets = Secrets(config.ring.secret_file, time.monotonic)
     rank_store = await RankStore.open(config)
     stack.push_async_callback(rank_store.close)
-    listening = _listening(config)
-    stack.callback(listening.close)
-    config = _with_port(config, listening.getsockname()[1])
+    listeners = [stack.enter_context(_listening(config))]
+    if config.agent.listen_base and 0 < first_shard == config.served[0]:
+        base = _with_port(config, config.listen[1] - first_shard)
+        listeners.append(stack.enter_context(_listening(base)))
+    config = _with_port(config, listeners[0].getsockname()[1])
     settle_ms = round(config.keeping.clock_settle_s * 1000)
     clock = RingClock(_machine_clock(config), monotonic_ms, settle_ms)
     fresh = partial(_fresh_identity, config, clock)
     server = AgentServer(config.api.origins, tracing)
-    runner = web.ServerRunner(server)
+    runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_S)
     stack.push_async_callback(runner.cleanup)
     await runner.setup()
-    await web.SockSite(
-        runner, listening, shutdown_timeout=SHUTDOWN_S, backlog=LISTEN_BACKLOG
-    ).start()
+    for listener in listeners:
+        if config.tls.cert_file:
+            await TlsSite(runner, listener, tls_of(config.tls)).start()
+        else:
+            await web.SockSite(runner, listener, backlog=LISTEN_BACKLOG).start()
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
     server.tell("joining the ring")
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))
@@ -194,10 +202,10 @@ async def _open(stack: AsyncExitStack, config: Config) -> _Opened:
     return _Opened(config, clock, server, runner, ring_secrets, rank_store, store, disk, tracing)
 
 
-async def _run(config: Config, left: asyncio.Event) -> None:
+async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event) -> None:
     """Build the parts, run their loops until cancelled, and close everything in reverse order."""
     async with AsyncExitStack() as stack:
-        opened = await _open(stack, config)
+        opened = await _open(stack, config, local_shards[0])
         config, ring_clock, server, runner, ring_secrets, rank_store, store, disk, tracing = opened
         now_ms = ring_clock.now_ms
         readers, counting = Readers(store), Readers(store)
@@ -213,7 +221,7 @@ async def _run(config: Config, left: asyncio.Event) -> None:
         peers = Peers(config, ring_secrets, queue, readers, ring_clock)
         projector = build_projector(peers, rank_store, clock)
         limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
-        client = Client(config.gossip, tracing)
+        client = Client.for_agent(config, tracing)
         stack.push_async_callback(client.close)
         gossip = Gossip(peers, client, limits, SystemRandom())
         ranges, cell_scrubber, auditor = build_repair(stack, peers, client, rank_store, projector)
@@ -221,7 +229,7 @@ async def _run(config: Config, left: asyncio.Event) -> None:
         certifier, finals = build_certifier(stack, peers, client, clock)
         redis_scrubber = build_redis_scrubber(stack, peers, rank_store, projector)
         exchange_server, snapshots = build_exchange_server(peers, limits, ranges, finals)
-        shards, ranks = build_ranks(stack, peers, rank_store, projector)
+        shards, ranks = build_ranks(stack, peers, rank_store, projector, local_shards)
         services = Services(
             config=config,
             queue=queue,
@@ -259,7 +267,7 @@ async def _run(config: Config, left: asyncio.Event) -> None:
                 *(queue.watch(), readers.watch(), _watch_disk(disk, queue), take_samples(services)),
                 *(projector.run(), rank_store.run(), services.live.run(), redis_scrubber.run()),
                 *(gossip.run(), snapshots.run(), cell_scrubber.run(), auditor.run()),
-                *(collector.run(), certifier.run(), _end_when_left(services.leaving, left)),
+                *(collector.run(), certifier.run(), _end_when_left(services, left)),
                 *(services.policy.run(), services.overload.run()),
                 *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
             ):
@@ -302,10 +310,11 @@ async def _announce_again(peers: Peers, cell_scrubber: CellScrubber, done: bool)
         done = await _announce(peers, cell_scrubber)
 
 
-async def _end_when_left(leaving: Leaving, left: asyncio.Event) -> None:
+async def _end_when_left(services: Services, left: asyncio.Event) -> None:
     """End the process once the agent has left the ring: as after a signal, with exit code 0."""
-    await leaving.run()
+    await services.leaving.run()
     left.set()
+    await wait_for_leaving_shards(services)
     signal.raise_signal(signal.SIGTERM)
 
 
@@ -428,10 +437,14 @@ def build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | No
 
 
 def build_ranks(
-    stack: AsyncExitStack, peers: Peers, rank_store: RankStore, projector: Projector
+    stack: AsyncExitStack,
+    peers: Peers,
+    rank_store: RankStore,
+    projector: Projector,
+    local_shards: Sequence[int] = (),
 ) -> tuple[Shards, Ranks]:
     """The region's shards, and the rank reads over all of them."""
-    shards = Shards(peers.config, peers.secrets.current)
+    shards = Shards(peers.config, peers.secrets.current, local_shards)
     stack.push_async_callback(shards.close)
     parts = peers.config, rank_store.reads, peers.readers, projector, rank_store.replica
     return shards, Ranks(*parts) if shards.count == 1 else MergedRanks(shards, *parts)

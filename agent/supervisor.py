@@ -29,6 +29,7 @@ from agent.ranks.embedded import EmbeddedValkey
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.split import check_shards
+from agent.tls import tls_of
 
 logger = structlog.get_logger("tallyring.supervisor")
 
@@ -49,8 +50,9 @@ def run(path: Path) -> int:
     config = load(path)
     prepare(config, path)
     check_shards(config)
+    tls_of(config.tls)  # exit now if the files are unusable
     if len(config.served) == 1:
-        run_agent(config_of(config, config.served[0]))
+        run_agent(config_of(config, config.served[0]), config.served)
         return 0
     read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
     with locked(config.agent.data_dir) as lock:
@@ -84,7 +86,7 @@ def _run_shards(config: Config, lock: int) -> int:
         server.run = partial(_serve_ranks, config, None)
         config = replace(config, redis=replace(config.redis, url=url))
     for shard in config.served:
-        agent = partial(run_agent, config_of(config, shard))
+        agent = partial(run_agent, config_of(config, shard), config.served)
         children.append(_Child(f"shard {shard}", agent))
     for child in children:
         processes.start(child)

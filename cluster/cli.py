@@ -45,6 +45,7 @@ COMMANDS = {
         "import": ("import_cells.import_cells", "Import unreplicated data from a removed agent."),
         "size": ("size.size", "Estimate the shards and machines needed per region."),
         "token": ("token.token", "Create an API token and its tokens file entry."),
+        "tls": ("tls.tls", "Create certificates for built-in TLS."),
     },
     "Development": {
         "try": ("try_ring.try_ring", "Start two local regions with a sample game."),

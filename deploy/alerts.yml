@@ -6,6 +6,13 @@ groups:
         expr: up{job="tallyring"} == 0
         for: 1m
         labels: {severity: critical}
+      - alert: TallyringShardDown
+        expr: tallyring_shard_up == 0
+        for: 1m
+        labels: {severity: critical}
+      - alert: TallyringCertificateExpiring
+        expr: min without (shard) (tallyring_tls_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
       - alert: TallyringRefusesWrites
         expr: tallyring_alarm_raised{alarm="writes"} == 1
         labels: {severity: critical}
@@ -34,7 +41,7 @@ groups:
         for: 1m
         labels: {severity: warning}
       - alert: TallyringRanksNotServed
-        expr: sum by (instance) (tallyring_projection_phase{phase=~"following|waiting"}) == 0
+        expr: sum by (instance, shard) (tallyring_projection_phase{phase=~"following|waiting"}) == 0
         for: 5m
         labels: {severity: warning}
       - alert: TallyringPeerSilent
@@ -60,7 +67,7 @@ groups:
         for: 1h
         labels: {severity: warning}
       - alert: TallyringKeysMany
-        expr: tallyring_facts > 10000000 # half of agent.facts_max
+        expr: tallyring_facts > 25000000 # half of agent.facts_max
         labels: {severity: warning}
       - alert: TallyringScoresClamped
         expr: increase(tallyring_projection_clamped_total[1h]) > 0

@@ -6,6 +6,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="tallyring", instance="eu"}', values: 0x90}
+      - {series: 'tallyring_shard_up{instance="eu", shard="1"}', values: 0x90}
+      - {series: 'tallyring_tls_expiry_timestamp_seconds{instance="eu", shard="0", file="cert_file"}', values: 86400x90}
       - {series: 'tallyring_alarm_raised{instance="eu", alarm="writes"}', values: 1x90}
       - {series: 'tallyring_alarm_raised{instance="eu", alarm="redis_full"}', values: 1x90}
       - {series: 'tallyring_requests_total{instance="eu", status="2xx"}', values: 0+90x90}
@@ -23,11 +25,13 @@ tests:
       - {series: 'tallyring_incarnations{instance="eu"}', values: 1+1x90}
       - {series: 'tallyring_repair_damaged_total{instance="eu"}', values: 0+1x90}
       - {series: 'tallyring_finals_pending{instance="eu"}', values: 1x90}
-      - {series: 'tallyring_facts{instance="eu"}', values: 11000000x90}
+      - {series: 'tallyring_facts{instance="eu"}', values: 26000000x90}
       - {series: 'tallyring_projection_clamped_total{instance="eu"}', values: 0+1x90}
       - {series: 'tallyring_rate_limited_total{instance="eu"}', values: 0+600x90}
     alert_rule_test:
       - {alertname: TallyringDown, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: critical, job: tallyring}}]}
+      - {alertname: TallyringShardDown, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: critical, shard: "1"}}]}
+      - {alertname: TallyringCertificateExpiring, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning, file: cert_file}}]}
       - {alertname: TallyringRefusesWrites, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: critical, alarm: writes}}]}
       - {alertname: TallyringAlarm, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning, alarm: redis_full}}]}
       - {alertname: TallyringErrors, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
@@ -49,6 +53,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="tallyring", instance="us"}', values: 1x90}
+      - {series: 'tallyring_shard_up{instance="us", shard="1"}', values: 1x90}
+      - {series: 'tallyring_tls_expiry_timestamp_seconds{instance="us", shard="0", file="cert_file"}', values: 8640000x90}
       - {series: 'tallyring_alarm_raised{instance="us", alarm="writes"}', values: 0x90}
       - {series: 'tallyring_requests_total{instance="us", status="2xx"}', values: 0+100x90}
       - {series: 'tallyring_requests_total{instance="us", status="5xx"}', values: 0x90}
@@ -62,6 +68,8 @@ tests:
       - {series: 'tallyring_incarnations{instance="us"}', values: 1x90}
     alert_rule_test:
       - {alertname: TallyringDown, eval_time: 80m}
+      - {alertname: TallyringShardDown, eval_time: 80m}
+      - {alertname: TallyringCertificateExpiring, eval_time: 80m}
       - {alertname: TallyringRefusesWrites, eval_time: 80m}
       - {alertname: TallyringAlarm, eval_time: 80m}
       - {alertname: TallyringErrors, eval_time: 80m}

@@ -3,6 +3,8 @@ global: {scrape_interval: 15s}
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: tallyring
+    params: {shard: [all]}
+    # With built-in TLS, add `scheme: https` and `tls_config: {ca_file: /run/tallyring/ca.pem}`.
     authorization: {credentials_file: /run/tallyring/prometheus.token}
     static_configs:
       - targets: ["eu:7401", "us:7401"]

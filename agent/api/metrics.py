@@ -20,6 +20,7 @@ from agent.api.services import Services
 from agent.crdt.member_status import Status
 from agent.projection.status import Phase
 from agent.region.counts import DURATION_BOUNDS_S, Counts
+from agent.tls import tls_of
 
 PEER_STATES = ("ok", "suspect", "down")
 BUILD = (version("tallyring"), platform.python_version(), sqlite3.sqlite_version)
@@ -249,6 +250,9 @@ METRICS: tuple[Metric, ...] = (
         lambda of: of.peers.clock.off_ms),
     gauge("clock_confirmed", "1 while this agent's clock may close windows.",
         lambda of: float(of.services.clock is not None or of.peers.confirmed_ms() is not None)),
+    gauge("tls_expiry_timestamp_seconds", "Unix time at which a certificate in use expires.",
+        lambda of: tls_of(of.services.config.tls).expiry_s(), "file"),
+    gauge("shard_up", "1 if the shard responded to this scrape.", lambda _of: 1.0),
     # The ring
     gauge("ring_members", "Agents of the ring.", _agents, "status"),
     gauge("leaving", "1 while this agent leaves the ring.",
@@ -335,3 +339,26 @@ class AgentCollector(Collector):
                 if number is not None:
                     family.add_metric([key] if isinstance(key, str) else key, number)
             yield family
+
+
+def merge_expositions(texts: Mapping[int, str | None]) -> str:
+    """Merge the shards' Prometheus text, adding a `shard` label. None marks a shard that is down.
+
+    The format requires all samples of a metric to follow a single HELP and TYPE header.
+    """
+    families: dict[str, dict[str, None]] = {}
+    lines: dict[str, None] = {}
+    for shard, text in texts.items():
+        for line in (text or "").split("\n")[:-1]:
+            if line.startswith("#"):
+                lines = families.setdefault(line.split()[2], {})
+                lines[line] = None
+            elif "{" in line:
+                lines[line.replace("{", f'{{shard="{shard}",', 1)] = None
+            else:
+                lines[line.replace(" ", f'{{shard="{shard}"}} ', 1)] = None
+    up = "tallyring_shard_up"
+    for shard, text in texts.items():
+        if text is None:
+            families.setdefault(up, {})[f'{up}{{shard="{shard}"}} 0.0'] = None
+    return "".join(f"{line}\n" for family in families.values() for line in family)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from collections.abc import Sequence
 
 import msgspec
 from aiohttp import web
@@ -11,13 +12,26 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from agent.api.call import Call
 from agent.api.http.route import Query, Route
+from agent.api.metrics import merge_expositions
+from agent.api.services import Services
 from agent.entry import check_not_seconds, rfc3339, time_ms
-from agent.errors import Malformed, NotFound
+from agent.errors import Malformed, NotFound, Refused
 from agent.limits import TIME_MS_MAX
 from agent.projection.status import Phase
+from agent.region.shard_client import Answer, Request, ShardCall
 from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
+LEAVING_POLL_S = 0.2
+SHARD_READY = ShardCall[str, list[str]]("ready", str, list[str], is_read=True)
+SHARD_METRICS = ShardCall[None, str]("metrics", None, str, is_read=True)
+SHARD_LEAVING = ShardCall[None, bool]("is_leaving", None, bool)
+LOCAL_SHARD = Query(
+    "shard",
+    "string",
+    "`all` for every shard of this machine, or the number of one. Default: this process only.",
+    resolve=lambda _: "local_shard",  # a `shard` value would be routed across the whole region
+)
 
 
 class HealthAnswer(msgspec.Struct):
@@ -64,6 +78,7 @@ async def health(_call: Call) -> HealthAnswer:
             "`writes`, or `ranks` to require that rank reads are available too.",
             "writes",
         ),
+        LOCAL_SHARD,
     ),
     statuses=(200, 503),
 )
@@ -77,17 +92,77 @@ async def ready(call: Call) -> web.Response:
     served = call.query["for"]
     if served not in ("writes", "ranks"):
         raise Malformed(f"for: expected 'writes' or 'ranks', got {served[:20]!r}")
-    reasons = [*await _store_reasons(call), *_write_reasons(call.services.queue)]
-    if served == "ranks":
-        reasons += _rank_reasons(call)
+    if shards := _selected_shards(call):
+        results = await _ask_each(call.services, shards, SHARD_READY, served)
+        reasons = [
+            f"shard {shard}: {reason}"
+            for shard, result in results.items()
+            for reason in (["unreachable"] if result is None else result)
+        ]
+    else:
+        reasons = await _reasons(call.services, served)
     return call.answer(ReadyAnswer(not reasons, reasons), 503 if reasons else 200)
 
 
-@Route("GET", "/metrics", "read", media="text/plain")
+@Route("GET", "/metrics", "read", media="text/plain", query=(LOCAL_SHARD,))
 async def metrics(call: Call) -> web.Response:
-    """Get metrics in the Prometheus text format."""
-    body = generate_latest(call.services.registry)
-    return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
+    """Get metrics in the Prometheus text format.
+
+    With `shard`, every sample has a `shard` label, and `tallyring_shard_up` is 0 for a shard that
+    does not respond.
+    """
+    if shards := _selected_shards(call):
+        texts = await _ask_each(call.services, shards, SHARD_METRICS, None)
+        text = merge_expositions(texts)
+    else:
+        text = await _exposition(call.services, None)
+    return web.Response(body=text.encode(), headers={"Content-Type": CONTENT_TYPE_LATEST})
+
+
+async def wait_for_leaving_shards(services: Services) -> None:
+    """Keep the first shard's port open until the machine's other leaving shards have exited."""
+    first, *others = services.shards.local
+    while services.shards.own == first:
+        if not any((await _ask_each(services, others, SHARD_LEAVING, None)).values()):
+            return
+        await asyncio.sleep(LEAVING_POLL_S)
+
+
+def _selected_shards(call: Call) -> Sequence[int]:
+    shards, selection = call.services.shards, call.query.get("local_shard")
+    if selection is None:
+        return ()
+    return shards.local if selection == "all" else [shards.parse_local(selection)]
+
+
+async def _ask_each(
+    services: Services, shards: Sequence[int], kind: ShardCall[Request, Answer], request: Request
+) -> dict[int, Answer | None]:
+    """Call shards of this machine. The result is None for those that do not respond."""
+
+    async def ask(shard: int) -> Answer | None:
+        try:
+            return await kind.ask_local(services, shard, request)
+        except Refused:
+            return None
+
+    return dict(zip(shards, await asyncio.gather(*map(ask, shards)), strict=True))
+
+
+@SHARD_READY
+async def _reasons(services: Services, served: str) -> list[str]:
+    reasons = [*await _store_reasons(services), *_write_reasons(services.queue)]
+    return reasons + _rank_reasons(services) if served == "ranks" else reasons
+
+
+@SHARD_METRICS
+async def _exposition(services: Services, _request: None) -> str:
+    return generate_latest(services.registry).decode()
+
+
+@SHARD_LEAVING
+async def _is_leaving(services: Services, _request: None) -> bool:
+    return services.leaving.phase is not None
 
 
 @Route(
@@ -114,10 +189,10 @@ async def set_clock(call: Call) -> ClockAnswer:
     return ClockAnswer(rfc3339(clock.now_ms()), clock.now_ms())
 
 
-async def _store_reasons(call: Call) -> list[str]:
+async def _store_reasons(services: Services) -> list[str]:
     try:
         async with asyncio.timeout(STORE_LOOK_S):
-            await call.services.readers.read(lambda snapshot: snapshot.newest_lsn)
+            await services.readers.read(lambda snapshot: snapshot.newest_lsn)
     except TimeoutError:
         return [f"store: no response within {STORE_LOOK_S:g} s"]
     except (sqlite3.Error, RuntimeError):
@@ -132,8 +207,8 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
     return [f"writes: {cause}" for cause in (causes or ([busy] if busy else []))]
 
 
-def _rank_reasons(call: Call) -> list[str]:
-    projector = call.services.projector
+def _rank_reasons(services: Services) -> list[str]:
+    projector = services.projector
     if projector.outage:
         return ["ranks: Redis is down or rejecting commands"]
     status = projector.status()

@@ -273,7 +273,7 @@ async def _who_answers(peers: Peers, url: str) -> str:
         ExchangeRefused: none does, or one of another ring.
     """
     call = roster_call(peers.config.ring.name, peers.next_number(), peers.me())
-    client = Client(peers.config.gossip)
+    client = Client.for_agent(peers.config)
     try:
         reply = await client.call(PeerConnection(url), peers.secrets.current(), call)
     except ExchangeRefused as error:

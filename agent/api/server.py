@@ -26,6 +26,7 @@ from agent.api.http.headers import Cors
 from agent.api.http.problem import problem_response
 from agent.api.http.route import Route
 from agent.api.http.router import Router
+from agent.api.http.tls_site import TlsRequired, check_transport, has_stale_context
 from agent.api.live import EVENT_STREAM
 from agent.api.metrics import AgentCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer
@@ -35,6 +36,7 @@ from agent.api.shard_answers import complete_in_shards, serve_in_shard
 from agent.background_loop import is_set_within
 from agent.errors import Malformed, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
+from agent.tls import TLS_REQUIRED
 
 if TYPE_CHECKING:  # optional at run time
     from agent.tracing import Tracing
@@ -108,7 +110,7 @@ def _handler(services: Services, server: AgentServer) -> Handler:
     ProcessCollector(registry=services.registry)
     router = Router((route.method, route.path, _target(route, services.counts)) for route in ROUTES)
     unknown, not_shown = services.counts.of(UNKNOWN), Durations(UNKNOWN)
-    cors, tracing = server.cors, server.tracing
+    cors, tracing, tls = server.cors, server.tracing, services.config.tls
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
         began_s = perf_counter()
@@ -118,6 +120,8 @@ def _handler(services: Services, server: AgentServer) -> Handler:
             path, _, text = request.raw_path.partition("?")
             target, values = router.find(request.method, path)
             counts, durations, route = target.counts, target.durations, target.route
+            if tls.cert_file:
+                check_transport(tls, services.auth, request, route.path)
             if route.url_caller is not None and services.auth.by_url(request, text):
                 caller = route.url_caller(services, values, text)
             else:
@@ -137,11 +141,11 @@ def _handler(services: Services, server: AgentServer) -> Handler:
                 if call.holding is not None:
                     call.holding.end()
         except Exception as error:  # noqa: BLE001 -- every error becomes an answer, and is logged
-            response = cors.preflight(request, error) or problem_response(error)
-            if response.status == 500:
-                _log_failure(request, route, response, error)
+            response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
+        if tls.mutual and has_stale_context(tls, request):
+            response.force_close()
         took_s = perf_counter() - began_s
         counts[response.status // 100] += 1
         durations.add(took_s)
@@ -151,6 +155,17 @@ def _handler(services: Services, server: AgentServer) -> Handler:
 
     services.live.keep = server.spoke
     return handle
+
+
+def _error_response(
+    request: web.BaseRequest, route: Route | None, error: Exception
+) -> web.Response:
+    response = problem_response(error)
+    if response.status == 500:
+        _log_failure(request, route, response, error)
+    if isinstance(error, TlsRequired):
+        response.headers[TLS_REQUIRED] = "true"
+    return response
 
 
 def _log_failure(

@@ -8,38 +8,60 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 import aiohttp
+from cachetools import TTLCache
 
-from agent.config import GossipSection
-from agent.errors import ExchangeRefused, words_of
+from agent.config import Config, GossipSection, TlsSection
+from agent.errors import ExchangeRefused
 from agent.gossip import wire
 from agent.gossip.frame import Call, Frame, Kind, array, pack_call, read_sender, unpack
-from agent.gossip.peer_call import CONTENT_TYPE, PATH, Answer, PeerCall, check_size
+from agent.gossip.peer_call import CONTENT_TYPE, Answer, PeerCall, check_size
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.gossip.routing import combined, is_final, routes_to
 from agent.replica.exchange import Reply
+from agent.shards import url_of
+from agent.tls import TLS_REQUIRED, Tls, describe, tls_of
 
 if TYPE_CHECKING:  # optional at run time
     from agent.tracing import Tracing
 
 # Messages above this are unpacked on a thread, so that they do not hold up the event loop.
 UNPACK_INLINE_BYTES_MAX = 4 * 1024
+# A firewall may silently drop connections to a shard's own port, so the first attempt is short.
+DIRECT_CONNECT_S = 1.0
+FORWARD_S = 300.0  # before the shard's own port is tried again
+URLS_MAX = 1_024
 
 
 class Client:
     """Calls peers. One session for all of them; close it when done."""
 
-    def __init__(self, settings: GossipSection, tracing: Tracing | None = None) -> None:
+    def __init__(
+        self,
+        settings: GossipSection,
+        tracing: Tracing | None = None,
+        *,
+        shard: int = 0,
+        tls: Tls | None = None,
+    ) -> None:
+        self._settings = settings
+        self._shard = shard
+        self._tls = tls or tls_of(TlsSection())
+        self._forwarded: TTLCache[str, None] = TTLCache(URLS_MAX, FORWARD_S)
+        self._upgraded: dict[str, str] = {}  # http:// URLs whose agents now require TLS
         self._tracing = tracing
         source = (settings.source_address, 0) if settings.source_address else None
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(local_addr=source, limit_per_host=2),
-            timeout=aiohttp.ClientTimeout(
-                total=settings.request_timeout_s, connect=settings.connect_timeout_s
-            ),
             skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding"),
             auto_decompress=False,
             trust_env=False,
         )
+
+    @classmethod
+    def for_agent(cls, config: Config, tracing: Tracing | None = None) -> Client:
+        """A client with the shard and TLS settings of one agent process."""
+        return cls(config.gossip, tracing, shard=config.served[0], tls=tls_of(config.tls))
 
     async def close(self) -> None:
         """Close the session and its connections."""
@@ -51,14 +73,38 @@ class Client:
         Raises:
             ExchangeRefused: `unreachable`, or as `PeerCall.take`.
         """
-        call = PeerCall(link, secrets, payload)
-        while (reply := call.take(await self._post(link, call.message))) is None:
-            pass
-        return reply
+        routes = routes_to(link.url, self._shard)
+        errors: dict[str, ExchangeRefused] = {}
+        for url in reversed(routes) if link.url in self._forwarded else routes:
+            connect_s = self._settings.connect_timeout_s
+            if url != routes[-1] and not errors and not link.failures_in_a_row:
+                connect_s = min(connect_s, DIRECT_CONNECT_S)
+            call, reply = PeerCall(link, secrets, payload), None
+            try:
+                while reply is None:
+                    reply = call.take(await self._post(link, url, call.message, connect_s))
+            except ExchangeRefused as error:
+                if is_final(error):
+                    raise
+                errors[url] = error
+                continue
+            if url == routes[0]:
+                self._forwarded.pop(link.url, None)
+            elif errors:
+                self._forwarded[link.url] = None
+            return reply
+        raise combined(*(errors[url] for url in routes))
 
-    async def _post(self, link: PeerConnection, message: bytes) -> Answer:
+    async def _post(
+        self, link: PeerConnection, route: str, message: bytes, connect_s: float
+    ) -> Answer:
         link.bytes_sent += len(message)
-        url = link.url + PATH
+        url = self._upgraded.get(route, route)
+        timeout = aiohttp.ClientTimeout(
+            self._settings.request_timeout_s,
+            connect=self._settings.connect_timeout_s,
+            sock_connect=connect_s,
+        )
         span: AbstractContextManager[Mapping[str, str]] = nullcontext({})
         if self._tracing is not None:
             span = self._tracing.calling(link.name, url)
@@ -69,13 +115,20 @@ class Client:
                     data=message,
                     headers={"Content-Type": CONTENT_TYPE, **context},
                     allow_redirects=False,
+                    ssl=self._tls.client() or True,
+                    timeout=timeout,
                 ) as response:
                     body = await _read(response)
         # ValueError: an address that no resolver takes, say `http://eu..example`. It came from a
         # peer by way of the ring, so it must not end this agent.
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            raise ExchangeRefused("unreachable", _why(error)) from error
+            if isinstance(error, aiohttp.ClientConnectorSSLError):
+                self._upgraded.pop(route, None)  # the agent may have turned TLS off again
+            raise ExchangeRefused("unreachable", why_unreachable(error, url)) from error
         link.bytes_received += len(body)
+        if TLS_REQUIRED in response.headers and url.startswith("http:"):
+            self._upgraded[route] = url_of(url, 0).replace("http:", "https:", 1)
+            return await self._post(link, route, message, connect_s)
         return Answer(response.status, response.content_type, body)
 
 
@@ -119,8 +172,18 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
     return b"".join(parts)
 
 
-def _why(error: Exception) -> str:
+def why_unreachable(error: Exception, url: str) -> str:
     """Why a peer can't be reached, without what the library adds (`ssl:default`, always)."""
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        return describe(error.certificate_error)
     if isinstance(error, aiohttp.ClientConnectorError):
-        error = error.os_error
-    return getattr(error, "strerror", None) or words_of(error)
+        return describe(error.os_error)
+    if url.startswith("https:") and isinstance(
+        error, aiohttp.ServerDisconnectedError | aiohttp.ClientOSError
+    ):
+        # In TLS 1.3, a server checks the client's certificate after the client has connected.
+        return (
+            "connection closed by the peer; if it rejected this agent's certificate (expired or"
+            " unknown CA), its log has a tls_handshake_failed event"
+        )
+    return describe(error)

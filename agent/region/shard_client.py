@@ -15,10 +15,11 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from agent.config import ApiSection, Config
+from agent.config import ApiSection, Config, TlsSection
 from agent.errors import (
     EntryError,
     Indefinite,
+    Malformed,
     NotFound,
     NotReplicated,
     Refused,
@@ -26,9 +27,11 @@ from agent.errors import (
     Unavailable,
     words_of,
 )
+from agent.gossip.client import why_unreachable
 from agent.gossip.ring_secret import shard_token
 from agent.ranks.coalesce import Coalescer
 from agent.shards import name_of_shard, shard_of, url_of
+from agent.tls import TLS_REQUIRED, tls_of
 
 PATH = "/v1/shard/"
 SHARD = "Shard"  # the authorization scheme between shards
@@ -118,10 +121,14 @@ class Shards:
     Args:
         config: of this process; None for the only shard.
         secrets: the ring's.
+        local: the shards that this machine runs; by default only this one.
     """
 
     def __init__(
-        self, config: Config | None = None, secrets: Callable[[], Sequence[bytes]] = tuple
+        self,
+        config: Config | None = None,
+        secrets: Callable[[], Sequence[bytes]] = tuple,
+        local: Sequence[int] = (),
     ) -> None:
         self.own, self.count = 0, 1
         self._machines: Sequence[str] = ()
@@ -133,6 +140,8 @@ class Shards:
             self._advertised = config.advertise
             self._region, self._ring = config.agent.region, config.ring.name
         self.read_s = (config.api if config else ApiSection()).shard_read_s
+        self.local = local or [self.own]
+        self._tls = tls_of(config.tls if config else TlsSection())
         self._secrets = secrets
         self._session: aiohttp.ClientSession | None = None
         self._calls: Coalescer[tuple[int, str], tuple[bytes, float], Answered]
@@ -142,6 +151,13 @@ class Shards:
     def others(self) -> list[int]:
         """All shards but that of this process."""
         return [shard for shard in range(self.count) if shard != self.own]
+
+    def parse_local(self, text: str) -> int:
+        """Parse the number of a shard that this machine runs, or raise Malformed."""
+        numbers = [str(shard) for shard in self.local]
+        if text not in numbers:
+            raise Malformed(f"shard: this machine runs {', '.join(numbers)}, not {text[:20]!r}")
+        return int(text)
 
     def of(self, member: str) -> int:
         """The shard of a member."""
@@ -164,18 +180,21 @@ class Shards:
             await self._session.close()
 
     async def ask(
-        self, shard: int, name: str, request: bytes, *, waits: bool = False
+        self, shard: int, name: str, request: bytes, *, waits: bool = False, local: bool = False
     ) -> msgspec.Raw:
         """The answer of another shard to a call.
 
         Args:
             waits: for more than that shard's own work: no other call is to wait with it.
+            local: as for `open`.
 
         Raises:
             Refused, Indefinite: as the shard says, or where it can't be reached.
         """
         call = request, asyncio.get_running_loop().time()
-        if waits:
+        if local:
+            ((succeeded, answer),) = await self._ask_part(shard, name, (request,), local=True)
+        elif waits:
             ((succeeded, answer),) = await self._ask((shard, name), (call,))
         else:
             succeeded, answer = await self._calls.ask((shard, name), call)
@@ -205,15 +224,18 @@ class Shards:
                 answers += [(False, failure)] * len(part)
         return answers
 
-    async def _ask_part(self, shard: int, name: str, requests: Sequence[bytes]) -> list[Answered]:
+    async def _ask_part(
+        self, shard: int, name: str, requests: Sequence[bytes], *, local: bool = False
+    ) -> list[Answered]:
         body = _encode([msgspec.Raw(request) for request in requests])
-        reply = await self.send(shard, "POST", PATH + name, body)
+        async with self.open(shard, "POST", PATH + name, body, local=local) as reply:
+            results = await reply.read()
         why = f"shard {shard} returned HTTP status {reply.status}"
         if reply.status == 500:  # one of the calls failed; others may have been counted
             raise Indefinite(why)
         if reply.status != 200:
             raise Unavailable("busy", why)
-        return _answers.decode(reply.body)
+        return _answers.decode(results)
 
     async def send(
         self,
@@ -237,6 +259,7 @@ class Shards:
         headers: Mapping[str, str] | None = None,
         *,
         within_s: float | None = TIMEOUT_S,
+        local: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send an HTTP request to a shard, on whichever machine it runs.
 
@@ -244,6 +267,7 @@ class Shards:
             path: with the query, percent-encoded.
             within_s: how long the whole answer may take; None for a long one, which only has to go
                 on.
+            local: never use another machine's copy of the shard.
 
         Raises:
             Unavailable: it can't be reached: nothing was sent.
@@ -258,8 +282,9 @@ class Shards:
         signed = {"Authorization": f"{SHARD} {token}", **(headers or {})}
         mine = self._mine(shard)
         urls = [mine]  # first, as it may be back; a closed port on this machine refuses at once
-        if shard != self.own:
+        if shard != self.own and not local:
             urls += [self.urls[shard], *(url_of(machine, shard) for machine in self._machines)]
+        tls_error = ""
         for url in dict.fromkeys(urls):
             at = url_of(self._here, shard - self.own) if url == mine else url
             try:
@@ -270,19 +295,25 @@ class Shards:
                     headers=signed,
                     allow_redirects=False,
                     timeout=timeout,
+                    ssl=self._tls.client() or True,
                 ) as response:
                     if response.status == UNAUTHORIZED:
                         continue  # it is another shard, or of another region
+                    if TLS_REQUIRED in response.headers:
+                        tls_error = f": {url} requires TLS; use https:// in ring.machines"
+                        continue
                     self._reached[shard] = url
                     yield response
                     return
+            except aiohttp.ClientSSLError as error:
+                tls_error = f": {url}: {why_unreachable(error, url)}"
             except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
                 continue  # it may run on another machine by now
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 raise Indefinite(f"shard {shard} did not respond: {words_of(error)}") from None
         raise Unavailable(
             "busy",
-            f"shard {shard} of this region is unreachable",
+            f"shard {shard} of this region is unreachable{tls_error}",
             hint="retry shortly; GET /v1/ring lists the address of each shard",
         )
 
@@ -333,18 +364,32 @@ class ShardCall(Generic[Request, Answer]):
         return function
 
     async def ask(
-        self, shards: Shards, shard: int, request: Request, *, waits: bool = False
+        self,
+        shards: Shards,
+        shard: int,
+        request: Request,
+        *,
+        waits: bool = False,
+        local: bool = False,
     ) -> Answer:
         """The answer of another shard, as `Shards.ask`; for reads it raises Refused alone."""
         try:
             async with asyncio.timeout(shards.read_s if self._is_read else None):
-                answer = await shards.ask(shard, self.name, _encode(request), waits=waits)
+                answer = await shards.ask(
+                    shard, self.name, _encode(request), waits=waits, local=local
+                )
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise
             why = f"shard {shard} did not respond: {words_of(error)}"
             raise Unavailable("busy", why, hint="retry shortly") from None
         return self._answers.decode(answer)  # type: ignore[no-any-return]
+
+    async def ask_local(self, services: Any, shard: int, request: Request) -> Answer:
+        """Call a shard's process on this machine, which may be the current process."""
+        if shard == services.shards.own:
+            return await self._function(services, request)
+        return await self.ask(services.shards, shard, request, local=True)
 
     async def ask_others(self, shards: Shards, request: Request) -> list[Answer]:
         """The answers of all other shards, in their order; or the first error."""

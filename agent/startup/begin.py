@@ -132,7 +132,7 @@ async def confirmations(
     """
     seeds = [url for seed in config.ring.seeds if (url := seed.rstrip("/"))]
     targets = peers_to_ask(ring, me.agent, config.advertise, seeds)
-    client = Client(config.gossip)
+    client = Client.for_agent(config)
     try:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + PATIENCE_S

@@ -51,7 +51,7 @@ class SnapshotClient:
         self._me = Sender(config.name, inc, random_id(), Boot(1, random_id()))
         self._numbers = count(1)
         self._look_s = config.ring.confirm_s
-        self.client = Client(config.gossip)
+        self.client = Client.for_agent(config)
 
     async def look(self, link: PeerConnection) -> Offer:
         """Ask how much a seed has; raises as `Client.call`, `removed` where this agent was."""

@@ -6,16 +6,19 @@ A command prints a table, or with `--json` the agent's own answer.
 from __future__ import annotations
 
 import json
+import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 import click
 
-from cluster.commands.terminal import CommandError, Table, json_option, say, show_table
+from cluster.commands.terminal import CommandError, Table, file_errors, json_option, say, show_table
 
 DEFAULT_URL = "http://127.0.0.1:7401"
 READ_BYTES = 2**16
@@ -48,6 +51,7 @@ class Api:
     token: str | None
     as_json: bool
     silence_s: float = 30.0  # after which an agent is given up
+    tls: ssl.SSLContext | None = None
 
     def get(self, path: str, **query: Any) -> dict[str, Any]:
         """GET; see `send`."""
@@ -176,7 +180,7 @@ class Api:
     def _connected(self) -> tuple[HTTPConnection, str]:
         """A connection to the agent, and the path of its URL."""
         try:
-            connection, prefix = connection_to(self.url, self.silence_s)
+            connection, prefix = connection_to(self.url, self.silence_s, tls=self.tls)
         except ValueError:
             raise CommandError(
                 f"--url: {self.url!r} is not an http:// or https:// URL",
@@ -184,6 +188,13 @@ class Api:
             ) from None
         try:
             connection.connect()
+        except ssl.SSLError as error:
+            from agent.tls import describe
+
+            raise CommandError(
+                f"cannot connect to {self.url}: {describe(error)}",
+                "check --url and the agent's certificate; pass a private CA with --ca-file",
+            ) from None
         except (OSError, UnicodeError) as error:  # the latter for a host that can't be a name
             reason = getattr(error, "strerror", None) or error
             raise NoAgentError(
@@ -226,7 +237,7 @@ class Api:
 
 
 def connection_to(
-    url: str, silence_s: float, source_address: str = ""
+    url: str, silence_s: float, source_address: str = "", tls: ssl.SSLContext | None = None
 ) -> tuple[HTTPConnection, str]:
     """A connection to a URL's server, not opened yet, and the URL's path: a proxy may have one.
 
@@ -234,7 +245,10 @@ def connection_to(
         ValueError: it is no http:// or https:// URL.
     """
     address = urlsplit(url)
-    kinds = {"http": (HTTPConnection, 80), "https": (HTTPSConnection, 443)}
+    kinds: dict[str, tuple[Callable[..., HTTPConnection], int]] = {
+        "http": (HTTPConnection, 80),
+        "https": (partial(HTTPSConnection, context=tls), 443),
+    }
     if address.scheme not in kinds or not address.hostname:
         raise ValueError(f"{url!r} is not an http:// or https:// URL")
     kind, port = kinds[address.scheme]
@@ -274,11 +288,35 @@ token_option = click.option(
 )
 
 
-def api_options(command: Command) -> Command:
-    """Add the options --url, --token and --json; the command gets an `Api` as `api`."""
+def _load_ca(
+    _context: click.Context, _option: click.Parameter, path: Path | None
+) -> ssl.SSLContext | None:
+    if path is None:
+        return None
+    from agent.tls import client_context, read_certificates
 
-    def wrapped(url: str, token: str | None, as_json: bool, **arguments: Any) -> Any:
-        return command(api=Api(url, token, as_json), **arguments)
+    with file_errors():
+        return client_context(read_certificates(path, "--ca-file"))
+
+
+ca_file_option = click.option(
+    "--ca-file",
+    "tls",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_load_ca,
+    envvar="TALLYRING_CA_FILE",
+    show_envvar=True,
+    help="PEM file of the CAs to trust instead of the system's.",
+)
+
+
+def api_options(command: Command) -> Command:
+    """Add the options --url, --token, --ca-file and --json; the command gets an `Api` as `api`."""
+
+    def wrapped(
+        url: str, token: str | None, tls: ssl.SSLContext | None, as_json: bool, **arguments: Any
+    ) -> Any:
+        return command(api=Api(url, token, as_json, tls=tls), **arguments)
 
     wrapped.__doc__ = command.__doc__
     wrapped.__name__ = command.__name__
@@ -291,7 +329,7 @@ def api_options(command: Command) -> Command:
         show_default=True,
         help="Agent URL.",
     )
-    decorated: Any = url_option(token_option(json_option(wrapped)))
+    decorated: Any = url_option(token_option(ca_file_option(json_option(wrapped))))
     return decorated  # type: ignore[no-any-return]  # the command, with options
 
 

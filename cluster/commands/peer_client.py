@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import ssl
 from contextlib import closing
 from http.client import HTTPException, IncompleteRead
 
-from agent.errors import ExchangeRefused, words_of
+from agent.errors import ExchangeRefused
 from agent.gossip.frame import Frame
-from agent.gossip.peer_call import CONTENT_TYPE, PATH, Answer, Endpoint, PeerCall, check_size
+from agent.gossip.peer_call import CONTENT_TYPE, Answer, Endpoint, PeerCall, check_size
+from agent.gossip.routing import combined, is_final, routes_to
 from agent.limits import PEER_MESSAGE_BYTES_MAX
+from agent.tls import describe
 from cluster.commands.api import connection_to
 
 
@@ -18,6 +21,9 @@ def call_peer(
     payload: bytes,
     silence_s: float,
     source_address: str = "",
+    *,
+    shard: int = 0,
+    tls: ssl.SSLContext | None = None,
 ) -> Frame:
     """Send one call to the agent at a URL, and return its proven reply.
 
@@ -28,17 +34,27 @@ def call_peer(
     Raises:
         ExchangeRefused: `unreachable`, or as `PeerCall.take`.
     """
-    call = PeerCall(Endpoint(url), secrets, payload)
-    while (reply := call.take(_post(url, call.message, silence_s, source_address))) is None:
-        pass
-    return reply
+    errors = []
+    for route in routes_to(url, shard):
+        call, reply = PeerCall(Endpoint(url), secrets, payload), None
+        try:
+            while reply is None:
+                reply = call.take(_post(route, call.message, silence_s, source_address, tls))
+            return reply
+        except ExchangeRefused as error:
+            if is_final(error):
+                raise
+            errors.append(error)
+    raise combined(*errors)
 
 
-def _post(url: str, message: bytes, silence_s: float, source_address: str) -> Answer:
+def _post(
+    url: str, message: bytes, silence_s: float, source_address: str, tls: ssl.SSLContext | None
+) -> Answer:
     try:
-        connection, prefix = connection_to(url, silence_s, source_address)
+        connection, path = connection_to(url, silence_s, source_address, tls)
         with closing(connection):
-            connection.request("POST", prefix + PATH, message, {"Content-Type": CONTENT_TYPE})
+            connection.request("POST", path, message, {"Content-Type": CONTENT_TYPE})
             response = connection.getresponse()
             body = response.read(PEER_MESSAGE_BYTES_MAX + 1)
             check_size(response.status, len(body))
@@ -47,6 +63,5 @@ def _post(url: str, message: bytes, silence_s: float, source_address: str) -> An
     except TimeoutError:
         raise ExchangeRefused("unreachable", f"no response within {silence_s:g} s") from None
     except (OSError, HTTPException, ValueError) as error:
-        reason = getattr(error, "strerror", None) or words_of(error)
-        raise ExchangeRefused("unreachable", reason) from error
+        raise ExchangeRefused("unreachable", describe(error)) from error
     return Answer(response.status, response.headers.get_content_type(), body)

@@ -23,6 +23,7 @@ from agent.store.archive import Backup, verify
 from agent.store.backup import opened, where_aside
 from agent.store.identity import new_identity, random_id
 from agent.store.tables import Tables
+from agent.tls import tls_of
 from cluster.commands.peer_client import call_peer
 
 SCAN_ROWS = 2_000
@@ -126,12 +127,14 @@ def _ask(config: Config, urls: list[str], outlook: RestorePreview) -> list[Offer
     secrets = read_secrets(config.ring.secret_file)
     now_ms = time.time_ns() // 1_000_000 + config.agent.clock_shift_ms
     me = Sender(config.name, *new_identity(now_ms, outlook.newest_inc), Boot(1, random_id()))
+    shard, tls = config.served[0], tls_of(config.tls).client()
     offers = []
     for number, url in enumerate(urls, 1):  # two of them may lead to one agent
         call = pack_call(Call(Kind.SNAPSHOT, config.ring.name, number, me, (LOOK, b"")))
         silence_s, source = config.ring.confirm_s, config.gossip.source_address
         try:
-            offer = unpack_offer(call_peer(url, secrets, call, silence_s, source))
+            reply = call_peer(url, secrets, call, silence_s, source, shard=shard, tls=tls)
+            offer = unpack_offer(reply)
         except ExchangeRefused as error:
             outlook.asked[url] = str(error)
             if error.reason == "removed" and error.proven:

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.lazy import LazyGroup
 from cluster.commands.ring_problems import wrong
@@ -25,6 +26,7 @@ from cluster.commands.terminal import (
     terminal_width,
 )
 
+SHARD_PORT_S = 2.0
 LOOK_S = 0.2
 WRONG = 1  # exit code where something is wrong with the ring
 LAZY = {  # these load parts of the agent
@@ -153,9 +155,7 @@ def leave(api: Api, shard: int | None, force: bool, dry_run: bool, wait: float) 
     expires, the command exits with 1 and the agent continues to leave.
     """
     if shard:
-        from agent.shards import url_of
-
-        api = replace(api, url=url_of(api.url, shard))
+        api = _shard_api(api, shard, shard)
 
     def ask(*, dry_run: bool) -> dict[str, Any]:
         body = {"dry_run": dry_run} | ({"force": True} if force else {})
@@ -246,17 +246,29 @@ def _confirmed(api: Api, name: str, until_s: float) -> list[str]:
 
 
 def _processes(api: Api, name: str) -> dict[int | None, Api]:
-    """The process of each shard that an agent serves, at its own port: each leaves by itself."""
-    from agent.shards import url_of
-
+    """The process of each shard that an agent serves, since each leaves by itself."""
     asked = api.get("/v1/ring")
     if "shards" not in asked:  # the first release has no shards and rejects the parameter
         return {None: api}
     return {
-        shard: replace(api, url=url_of(api.url, shard - asked["shard"]))
+        shard: _shard_api(api, shard, shard - asked["shard"])
         for shard in range(len(asked["shards"]))
         if api.get("/v1/ring", shard=shard)["agent"] == name
     }
+
+
+def _shard_api(api: Api, shard: int, port_offset: int) -> Api:
+    """Use the shard's own port if it is reachable, and otherwise the port in --url."""
+    from agent.shards import url_of
+
+    direct = replace(api, url=url_of(api.url, port_offset))
+    try:
+        replace(direct, token=None, silence_s=SHARD_PORT_S).get("/healthz")
+    except CommandError:
+        # The agent would forward to another machine's copy if it did not run the shard itself.
+        if api.get("/v1/ring", shard=shard)["agent"] == api.get("/v1/ring")["agent"]:
+            return api
+    return direct
 
 
 def _drain(processes: dict[int | None, Api], until_s: float) -> dict[str, Any] | None:
@@ -331,5 +343,5 @@ def discount(api: Api, board: str, member: str, agent: str | None, dry_run: bool
     answer = api.send("POST", "/v1/ring/discount", body)
     taken = answer["discounted"]
     what = "would be subtracted from" if dry_run else "subtracted from"
-    lines = [f"{amount:,} {what} {safe(window)}" for window, amount in taken.items()]
+    lines = [f"{to_text(amount, ',')} {what} {safe(window)}" for window, amount in taken.items()]
     api.show(answer, lambda: "\n".join(lines) or "there is nothing to subtract")

@@ -34,6 +34,16 @@ PATH = click.Path(path_type=Path, dir_okay=False)
 )
 @click.option("--redis", default="embedded", show_default=True, help="Redis URL, or 'embedded'.")
 @click.option("--config", type=PATH, help="Configuration file to write. Default: NAME.toml.")
+@click.option("--cert-file", type=PATH, help="TLS certificate of the new agent.")
+@click.option("--key-file", type=PATH, help="Private key of that certificate.")
+@click.option(
+    "--ca-file",
+    type=PATH,
+    envvar="TALLYRING_CA_FILE",
+    show_envvar=True,
+    help="PEM file of the CAs that sign the agents' certificates.",
+)
+@click.option("--mutual", is_flag=True, help="Require client certificates from peers.")
 @dry_run_option
 @json_option
 def add(config: Path | None, dry_run: bool, as_json: bool, **options: Any) -> None:

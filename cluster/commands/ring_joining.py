@@ -18,6 +18,7 @@ from agent.replica.exchange import Boot, Sender
 from agent.shards import config_of
 from agent.store.identity import new_identity, random_id
 from agent.store.lock import give
+from agent.tls import tls_of
 from cluster.commands.peer_client import call_peer
 from cluster.commands.terminal import CommandError, file_errors, plural
 
@@ -61,6 +62,11 @@ def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, 
 def _document(file: Path, seed: str, options: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """The new agent's configuration."""
     name, listen = options["name"], options["listen"]
+    files = ("cert_file", "key_file", "ca_file")
+    tls: dict[str, Any] = {key: str(options[key].absolute()) for key in files if options[key]}
+    if options["mutual"]:
+        tls["mutual"] = True
+    scheme = "https" if "cert_file" in tls else "http"
     return {
         "agent": {
             "name": name,
@@ -71,11 +77,12 @@ def _document(file: Path, seed: str, options: dict[str, Any]) -> dict[str, dict[
         "ring": {
             "name": options["ring_name"],
             "secret_file": str(options["secret_file"].absolute()),
-            "advertise": (options["advertise"] or f"http://{listen}").rstrip("/"),
+            "advertise": (options["advertise"] or f"{scheme}://{listen}").rstrip("/"),
             "seeds": [seed],
             **({"shards": options["shards"]} if options["shards"] > 1 else {}),
         },
         "redis": {"url": options["redis"]},
+        **({"tls": tls} if tls else {}),
     }
 
 
@@ -84,6 +91,7 @@ def _checked(document: dict[str, dict[str, Any]], file: Path) -> Config:
     with file_errors():
         made = parse(document, file.parent.absolute(), {})
         read_secrets(made.ring.secret_file)
+        tls_of(made.tls)
     if file.exists():
         raise CommandError(f"{file} already exists", "choose a different file with --config")
     folder = made.agent.data_dir
@@ -99,8 +107,9 @@ def _ask(made: Config, seed: str) -> Roster:
     secrets = read_secrets(made.ring.secret_file)
     me = Sender(ASKER, *new_identity(time.time_ns() // 1_000_000, 0), Boot(1, random_id()))
     call = roster_call(made.ring.name, 1, me)
+    tls = tls_of(made.tls).client()
     try:
-        return unpack_roster(call_peer(seed, secrets, call, made.gossip.request_timeout_s))
+        return unpack_roster(call_peer(seed, secrets, call, made.gossip.request_timeout_s, tls=tls))
     except ExchangeRefused as error:
         hints = {
             "unreachable": "check that the agent is running and that --seed is its advertised URL",

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import ssl
 from pathlib import Path
 from typing import Any
 
 import click
 
 from agent.region.diagnosis import GONE, Problem, ranks_of
-from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, token_option
+from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, ca_file_option, token_option
 from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.ring_tables import COLUMNS_MIN, agents
 from cluster.commands.terminal import (
@@ -44,9 +45,14 @@ START = "start it with 'tallyring agent --config FILE'; check its log for the ca
     help="Query the agent in this configuration file, or its seeds if it is down.",
 )
 @token_option
+@ca_file_option
 @json_option
 def status(
-    urls: tuple[str, ...], config_file: Path | None, token: str | None, as_json: bool
+    urls: tuple[str, ...],
+    config_file: Path | None,
+    token: str | None,
+    tls: ssl.SSLContext | None,
+    as_json: bool,
 ) -> None:
     """Check ring health and suggest fixes.
 
@@ -54,11 +60,11 @@ def status(
     """
     named, seeds = list(urls), list[str]()
     if config_file is not None:
-        own, seeds = _configured(config_file)
+        own, seeds, tls = _configured(config_file, tls)
         named.append(own)
-    answers, silent = _ask(named or [DEFAULT_URL], token)
+    answers, silent = _ask(named or [DEFAULT_URL], token, tls)
     if not answers:
-        answers, also_silent = _ask(seeds, token)
+        answers, also_silent = _ask(seeds, token, tls)
         silent |= also_silent
     if not answers:
         raise _no_answer(silent)
@@ -77,25 +83,32 @@ def status(
         raise SystemExit(1)
 
 
-def _configured(file: Path) -> tuple[str, list[str]]:
-    """The URLs of an agent and of its seeds; with shards, of the first that runs there."""
+def _configured(
+    file: Path, tls: ssl.SSLContext | None
+) -> tuple[str, list[str], ssl.SSLContext | None]:
+    """The URLs of an agent and of its seeds, and `tls` or else a context for the agent's CAs."""
     from agent.config import load
     from agent.shards import config_of
+    from agent.tls import client_context, read_certificates
 
     with file_errors():
         config = load(file)
-    config = config_of(config, config.served[0])
-    return config.advertise, list(config.ring.seeds)
+        if tls is None and config.tls.ca_file:
+            tls = client_context(read_certificates(config.tls.ca_file, "tls.ca_file"))
+    if not config.agent.listen_base:
+        config = config_of(config, config.served[0])
+    return config.advertise, list(config.ring.seeds), tls
 
 
 def _ask(
-    urls: list[str], token: str | None
+    urls: list[str], token: str | None, tls: ssl.SSLContext | None
 ) -> tuple[dict[str, dict[str, Any]], dict[str, CommandError]]:
     """By URL, the ring as the agent there sees it, or why it does not say."""
     answers, silent = {}, {}
     for url in urls:
         try:
-            answers[url] = Api(url, token, as_json=False, silence_s=SILENCE_S).get("/v1/ring")
+            api = Api(url, token, as_json=False, silence_s=SILENCE_S, tls=tls)
+            answers[url] = api.get("/v1/ring")
         except CommandError as error:
             silent[url] = error
     return answers, silent

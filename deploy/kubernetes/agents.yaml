@@ -62,9 +62,10 @@ spec:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
-          # Ready while writes are accepted, even if Redis is down. Use `/readyz?for=ranks` for read-only clients.
+          # Ready while writes are accepted, even if Redis is down. Add `&for=ranks` for read-only clients.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: "/readyz?shard=all", port: http}
+            timeoutSeconds: 3
             periodSeconds: 5
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain

@@ -134,6 +134,7 @@ FOR_ANY_BOARD = {
     "GET /healthz",
     "GET /readyz",
     "POST /v1/peer",
+    "POST /v1/peer/{shard}",
     "POST /v1/shard/{call}",  # callers prove that they are shards of this region
 }
 

@@ -72,7 +72,7 @@ def test_the_pods_have_configurations_of_their_own() -> None:
     mounts = [mount["mountPath"] for mount in container["volumeMounts"]]
     assert all(configs[0].agent.data_dir.is_relative_to(m) for m in mounts if "lib" in m)
     probes = [container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("liveness", "readiness")]
-    assert probes == ["/healthz", "/readyz"]
+    assert probes == ["/healthz", "/readyz?shard=all"]
 
 
 def real_metrics() -> set[str]:
@@ -90,7 +90,7 @@ def unknown_names(text: str) -> Iterator[str]:
     yield from set(re.findall(r"\btallyring_\w+", text)) - real_metrics()
     yield from set(re.findall(r'alarm!?="(\w+)"', text)) - set(get_args(AlarmName))
     paths = [route.path for route in ROUTES]
-    for operator, path in re.findall(r'route(!?=~?)"([^"]+)"', text):
+    for operator, path in re.findall(r'route([!=][=~]?)"([^"]+)"', text):
         pattern = path.replace("{", r"\{") if "~" in operator else re.escape(path)
         if not any(re.fullmatch(pattern, each) for each in paths):
             yield path
@@ -107,7 +107,7 @@ def test_alerts_and_dashboard_ask_for_what_there_is(name: str) -> None:
         ("deploy/alerts.yml", "tallyring_facts", "tallyring_keys"),
         ("deploy/alerts.yml", '="writes"', '="write"'),
         ("deploy/alerts.yml", ")?entries", ")?entry"),
-        ("deploy/grafana.json", "/v1/peer", "/v1/peers"),
+        ("deploy/grafana.json", "/v1/peer.*|/v1/shard/.*", "/v1/peers"),
     ],
 )
 def test_a_wrong_name_is_noticed(name: str, right: str, mistake: str) -> None:

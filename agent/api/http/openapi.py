@@ -23,6 +23,7 @@ REF = "#/components/schemas/{name}"
 PROBLEM = "application/problem+json"
 _PATH_PART = re.compile(r"\{(\w+)\}")
 _PATH_PARTS = {  # what each is, and its most characters
+    "shard": ("Shard number.", 2),
     "board": ("Board name.", 64),
     "member": ("Member name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
     "actor": ("Actor name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
