@@ -6,27 +6,25 @@ import re
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
-from agent.errors import Malformed
-
 if TYPE_CHECKING:
     from agent.entry import Score
 
 _FRACTION = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,2})?")
-_HINT = "for example 72, 71.5, or points=3,goals=2 on a board with columns"
+SCORE_HINT = "for example 72, 71.5, or points=3,goals=2 on a board with columns"
 
 
-def from_text(text: str, field: str) -> Score:
-    """Parse a score into its API form, or raise Malformed."""
+def from_text(text: str) -> Score:
+    """Parse a score into its API form, or raise ValueError."""
     if "=" not in text:
-        return _number(text, field)
+        return _number(text)
     columns: dict[str, int | float] = {}
     for part in text.split(","):
         name, equals, number = map(str.strip, part.partition("="))
         if not equals:
-            raise Malformed(f"{part[:40]!r} is not COLUMN=NUMBER", field=field, hint=_HINT)
+            raise ValueError(f"{part[:40]!r} is not COLUMN=NUMBER")
         if name in columns:
-            raise Malformed(f"column {name[:40]!r} is listed twice", field=field)
-        columns[name] = _number(number, field)
+            raise ValueError(f"column {name[:40]!r} is listed twice")
+        columns[name] = _number(number)
     return columns
 
 
@@ -37,10 +35,10 @@ def to_text(score: Score, grouping: str = "") -> str:
     return f"{Decimal(repr(score)):{grouping}f}"
 
 
-def _number(text: str, field: str) -> int | float:
+def _number(text: str) -> int | float:
     try:
         return int(text)
     except ValueError:
         if _FRACTION.fullmatch(text.strip()):
             return float(text)
-    raise Malformed(f"{text[:40]!r} is not a number", field=field, hint=_HINT)
+    raise ValueError(f"{text[:40]!r} is not a number")

@@ -10,7 +10,7 @@ from agent.api.waiting import placed_after
 from agent.entry import Score
 from agent.errors import Malformed, OutOfRange
 from agent.region.overload import Reads
-from agent.score_text import from_text
+from agent.score_text import SCORE_HINT, from_text
 
 SCORE = Query(
     "score",
@@ -49,7 +49,11 @@ async def show_score_rank(call: Call) -> ScoreRankAnswer:
     services.overload.check(Reads.RANKS)
     placed = await placed_after(call, call.path("board"), query["window"])
     score_format, encoding = placed.definition.score_format, placed.encoding
-    score = score_format.parse(from_text(text, "score"), "score")
+    try:
+        value = from_text(text)
+    except ValueError as error:
+        raise Malformed(str(error), field="score", hint=SCORE_HINT) from None
+    score = score_format.parse(value, "score")
     if abs(score) > encoding.score_limit:
         detail = f"this window ranks only scores within +-{score_format.show(encoding.score_limit)}"
         raise OutOfRange("out_of_range", detail, field="score")

@@ -7,17 +7,16 @@ from typing import Any
 
 import click
 
-from agent.errors import Malformed
-from agent.score_text import from_text, to_text
+from agent.score_text import SCORE_HINT, from_text, to_text
 from cluster.commands.terminal import CommandError, safe
 
 
 def number(text: str) -> Any:
     """A click type for scores: a number, or comma-separated COLUMN=NUMBER pairs."""
     try:
-        return from_text(text, "")
-    except Malformed as error:
-        raise click.BadParameter("; ".join(filter(None, (error.text, error.hint)))) from None
+        return from_text(text)
+    except ValueError as error:
+        raise click.BadParameter(f"{error}; {SCORE_HINT}") from None
 
 
 def score_headers(entries: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -42,9 +41,9 @@ def parse_column(text: str) -> dict[str, Any]:
             raise CommandError(f"--column: {setting!r} is not NAME=VALUE", hint)
         try:
             is_number = field in ("min", "max", "decimals")
-            column[field] = from_text(value, field) if is_number else value
-        except Malformed as error:
-            raise CommandError(f"--column: {error.detail}", hint) from None
+            column[field] = from_text(value) if is_number else value
+        except ValueError as error:
+            raise CommandError(f"--column: {field}: {error}", hint) from None
     if not {"min", "max"} <= column.keys():
         raise CommandError(f"--column: {name!r} requires min and max", hint)
     return column

@@ -61,7 +61,7 @@ def test_decimals_survive_json_and_text():
         score_format = ScoreFormat(rng.randint(1, 6))
         shown = score_format.show(units)
         assert Decimal(msgspec.json.encode(shown).decode()).scaleb(score_format.decimals) == units
-        assert score_format.parse(from_text(to_text(shown), "x"), "x") == units
+        assert score_format.parse(from_text(to_text(shown)), "x") == units
         assert score_format.stored(shown) == units
 
 
@@ -73,8 +73,8 @@ def test_a_fraction_on_an_integer_board_gets_a_hint():
 
 @pytest.mark.parametrize("text", ["", "nan", "1,5", "a=1,a=2", "a=1,b", "a=x"])
 def test_invalid_score_text(text):
-    with pytest.raises(Refused):
-        from_text(text, "score")
+    with pytest.raises(ValueError, match=r"is not|twice"):
+        from_text(text)
 
 
 def test_column_layout_is_frozen():

@@ -41,6 +41,7 @@ Body = TypeVar("Body")
 Encoded: TypeAlias = bytes | msgspec.Raw
 _ERROR = re.compile(r"(?s)(?P<what>.*?)(?: - at `(?P<key>key in )?\$\.?(?P<path>.*)`)?")
 _A_NUMBER = re.compile(r"Expected `(int \| )?float( \| null)?`( that's a multiple of 1\.0)?")
+_FRACTIONAL = re.compile(r"(\.min|\.max|(add|score)\[\.\.\.\])$")  # ranges and column values
 _A_SCORE = re.compile(r"Expected `int \| float \| object( \| null)?`")
 # Errors whose hint is what is known there: the fields of an object, or the values of a choice.
 _NAMES_NOTHING_KNOWN = ("Object contains unknown field", "Invalid enum value", "Expected `object`")
@@ -84,7 +85,8 @@ def refuse(error: Exception, body: Any) -> NoReturn:
     over = _OVER.search(what)
     if over:
         raise TooLarge(f"{path or 'body'}: more than {over[1]} items in one request") from None
-    what = _A_NUMBER.sub("Expected an integer", what).removesuffix(".0")
+    expected = "a number" if _FRACTIONAL.search(path) else "an integer"
+    what = _A_NUMBER.sub(f"Expected {expected}", what).removesuffix(".0")
     what = _A_SCORE.sub("Expected a number", what)
     field = f"{path[:200]}: " if path else ""
     detail = field + (what if what.startswith("JSON") else what[:1].lower() + what[1:])
