@@ -24,7 +24,7 @@ from typing import NamedTuple
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, MARKED, OFFSET_MAX, adjustment_in
+from agent.crdt.adjustment import MARKED, OFFSET_MAX, adjustment_in
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
@@ -76,6 +76,7 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.RESULT: ((-_HYBRID[1], -_HYBRID[0]), _SCORES),
     Kind.RETRACTION: ((0, 1), _TIMES),
     Kind.ADJUSTMENT: ((0, 1), _TIMES),
+    Kind.OVERLAY: ((0, 1), _TIMES),
     Kind.SINCE_CORRECTION: (_HYBRID, _SCORES),  # these include the bounds of BEST
     Kind.DEFINITION: ((0, (GENERATION_MAX + 1 << 32) - 1), _HYBRID),
     Kind.GENERATION: ((0, GENERATION_MAX), _POSITIVE),
@@ -115,7 +116,7 @@ def _adjustment_is_possible(row: Row) -> bool:
     adjustment = adjustment_in(row.value)
     return (
         adjustment is not None
-        and row.slot == ADJUSTMENT_SLOT
+        and len(row.slot) == 1
         and abs(adjustment.score) <= SCORE_MAX
         and abs(adjustment.offset) <= OFFSET_MAX
         and (adjustment.reached_ms == NEVER_MS or _TIMES[0] <= adjustment.reached_ms <= _TIMES[1])
@@ -125,6 +126,7 @@ def _adjustment_is_possible(row: Row) -> bool:
 # What the bounds of both numbers do not say, of kinds that are rare.
 _CHECKS: dict[Kind, Callable[[Row], bool]] = {
     Kind.ADJUSTMENT: _adjustment_is_possible,
+    Kind.OVERLAY: _adjustment_is_possible,
     Kind.CLOSE: _mark_is_possible,
     Kind.ACK: _mark_is_possible,
     Kind.COLLECTED: _mark_is_possible,

@@ -1,10 +1,12 @@
 """Adjustments: one last-writer-wins register per member and window for corrections and imports.
 
-    O           import       (0, time of the import, body)
-    O           correction   (1, `at`, body)
+    O or P      import       (0, time of the import, body)
+    O or P      correction   (1, `at`, body)
     N at key    the best or latest entry since that correction, in the format of M or L
 
     body = key | NUL | inverted acceptance time | offset | score | time reached | action | reason
+
+`sum` boards use O, which counts in the total; `best` and `latest` boards use P.
 
 The greater value wins. So any correction beats any import, corrections are ordered by `at` and then
 by key, and of two acceptances of one correction the earlier one wins.
@@ -21,7 +23,8 @@ from agent.crdt.slot import Kind, slot_of_one
 from agent.limits import INT64_MAX
 
 ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
-ADJUSTMENT_KINDS = frozenset({Kind.ADJUSTMENT, Kind.SINCE_CORRECTION})
+OVERLAY_SLOT = slot_of_one(Kind.OVERLAY)
+ADJUSTMENT_KINDS = frozenset({Kind.ADJUSTMENT, Kind.OVERLAY, Kind.SINCE_CORRECTION})
 OFFSET_MAX = 2**62
 
 # Permanent markers among a board's definition cells. They precede the first such adjustment in
@@ -96,6 +99,6 @@ def adjustment_in(value: Value | None) -> Adjustment | None:
     if action >= len(_ACTIONS) or bool(action) != value[0]:
         return None
     reason = rest[_NUMBERS.size :].decode(errors="replace")
-    return Adjustment(
-        _ACTIONS[action], value[1], score, offset, reached_ms, key, INT64_MAX - inverted_ms, reason
-    )
+    accepted_ms = INT64_MAX - inverted_ms
+    fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, accepted_ms, reason)
+    return tuple.__new__(Adjustment, fields)  # skips a Python call per imported member

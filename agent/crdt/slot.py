@@ -35,7 +35,8 @@ class Kind(IntEnum):
     COMPENSATION = ord("V")  # key: a duplicate was taken out
     RESULT = ord("K")  # name: a kept result, by its key
     RETRACTION = ord("X")  # name: a kept result taken back, by its key
-    ADJUSTMENT = ord("O")  # one: a correction or an imported score
+    ADJUSTMENT = ord("O")  # one: a correction or an import, which adds to the counters
+    OVERLAY = ord("P")  # one: the same beside a best or latest register, without a total
     SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
     DEFINITION = ord("D")  # name: a board's definition, by the agent that wrote it
     GENERATION = ord("G")  # one: a board's generation
@@ -56,6 +57,7 @@ KINDS_OF_ONE = frozenset(
         Kind.BEST,
         Kind.LATEST,
         Kind.ADJUSTMENT,
+        Kind.OVERLAY,
         Kind.GENERATION,
         Kind.AGENT,
         Kind.ERASURE,

@@ -120,6 +120,8 @@ def with_adjustment(
     if total is None or old is None:
         return combine(total, added)
     gone, timed = contribution(Kind.ADJUSTMENT, old), total
+    if total.slots == gone.slots:
+        return added
     if added.reached_ms < gone.reached_ms == total.reached_ms:
         timed = total_of(counters()) or _NOTHING
     rest = Total(total.score - gone.score, timed.reached_ms, timed.rose, total.slots - gone.slots)

@@ -17,7 +17,7 @@ from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
 from agent.boards.score_encoding import ScoreEncoding
-from agent.crdt.adjustment import ADJUSTMENT_KINDS, ADJUSTMENT_SLOT, adjustment_in
+from agent.crdt.adjustment import ADJUSTMENT_KINDS, OVERLAY_SLOT, adjustment_in
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
@@ -137,14 +137,16 @@ def changes_in(
     or to a board whose definition comes later in the log and then has the board filled. Computed
     windows, and buckets that are no window themselves, are left out too.
 
-    Returns None if a row was logged again without its total, which then only the store has; or if
-    `snapshot` is missing and a register may have an adjustment beside it.
+    Returns None if a row was logged again without its total or its adjusted standing, which then
+    only the store has. With `snapshot`, adjusted standings are read from there.
     """
     by_space: defaultdict[bytes, list[Row]] = defaultdict(list)
     own: list[Row] = []
     by_space.update(dict.fromkeys(FOLLOWED, own))
     totals: dict[MemberKey, Total | None] = {}
+    standings: dict[Row, Standing | None] = {}
     for batch in batches:
+        standings.update(batch.standings)
         totals.update(batch.totals)
         for row in batch.rows:
             by_space[row[0]].append(row)
@@ -157,18 +159,19 @@ def changes_in(
         rule, encoding = placed.board.scoring, placed.encoding
         kinds, limit = rule.kinds, encoding.score_limit
         changed = {row[1]: row for row in rows if row[2][0] in kinds}
-        if rule.register is not None and (
+        adjusted = rule.register is not None and (
             placed.board.has_adjusted_registers
             or not ADJUSTMENT_KINDS.isdisjoint([row[2][0] for row in rows])
-        ):
-            if snapshot is None:
-                return None
-            members += read_projected(snapshot, [(placed, [*changed])])
-            continue
+        )
+        if adjusted and snapshot is not None:
+            stored = read_standings(snapshot, placed, [*changed])
+            standings.update(zip(changed.values(), stored, strict=True))
         for member, row in changed.items():
-            if rule.register is not None:
-                standing: Standing | None = rule.standing_in(row[3:6])
-            elif (owner := (space, member)) in totals:
+            if adjusted and row in standings:
+                standing = standings[row]
+            elif rule.register is not None and not adjusted:
+                standing = rule.standing_in(row[3:6])
+            elif not adjusted and (owner := (space, member)) in totals:
                 standing = rule.standing(totals[owner])
             else:
                 return None
@@ -285,11 +288,9 @@ def _current_board(snapshot: SqliteSnapshot, placed: BoardWindow) -> Board:
 def _read_adjusted(
     snapshot: SqliteSnapshot, rule: Register, owners: Sequence[MemberKey]
 ) -> list[Standing | None]:
-    slots = (ADJUSTMENT_SLOT, slot_of_one(rule.register))
+    slots = (OVERLAY_SLOT, slot_of_one(rule.register))
     values = snapshot.values_of((*owner, slot) for owner in owners for slot in slots)
-    adjustments = (
-        (owner, adjustment_in(values.get((*owner, ADJUSTMENT_SLOT)))) for owner in owners
-    )
+    adjustments = ((owner, adjustment_in(values.get((*owner, OVERLAY_SLOT)))) for owner in owners)
     values |= snapshot.values_of(
         (*owner, each.since_slot) for owner, each in adjustments if each and each.is_correction
     )

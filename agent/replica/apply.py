@@ -10,10 +10,12 @@ nothing of it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from agent.boards.rules.base import ReadSet
 from agent.crdt.slot import Kind
 from agent.errors import Refused
+from agent.replica.adjusted_standings import adjusted_standings
 from agent.replica.final_marks import with_late
 from agent.replica.operation import Answer, Operation
 from agent.replica.state import Outcome, State, WorkingSet
@@ -60,4 +62,7 @@ def apply(
         if operation.from_client and not all(isinstance(answer, Refused) for answer in given):
             batch.accepted = True
         answers += given
-    return with_late(batch.outcome(), batch.loaded), answers
+    outcome = batch.outcome()
+    if standings := adjusted_standings(batch, outcome):
+        outcome = replace(outcome, standings=standings)
+    return with_late(outcome, batch.loaded), answers

@@ -14,13 +14,14 @@ from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
     MARKED,
     OFFSET_MAX,
+    OVERLAY_SLOT,
     REGISTERS_MARKER,
     REMOVALS_MARKER,
     Action,
     Adjustment,
     adjustment_in,
 )
-from agent.crdt.cell import MemberKey
+from agent.crdt.cell import Key, MemberKey
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Score, check_in_path
@@ -66,14 +67,14 @@ class Correct(Operation):
         writes = [
             (owner, correction._replace(offset=_offset(batch, board, owner, score)))
             for owner in owners.values()
-            if _replaces(correction, _known(batch, owner))
+            if _replaces(correction, _known(batch, board, owner))
         ]
         if writes:
             mark_board(batch, board, removal=target is None)
         for owner, adjustment in writes:
             if self.at_ms is not None:
                 _keep_later_entry(batch, board, owner, adjustment)
-            write_adjustment(batch, owner, adjustment)
+            write_adjustment(Join(batch), (*owner, adjustment_slot(board)), adjustment)
         current = {window: _standing(batch, board, owner) for window, owner in owners.items()}
         return Corrected(bool(writes), at_ms, previous, current)
 
@@ -101,8 +102,8 @@ def _starts_in_grace(board: Board, now_ms: int, at_ms: int) -> Iterator[int]:
             window = series.before(window)
 
 
-def _known(batch: WriteBatch, owner: MemberKey) -> Adjustment | None:
-    return adjustment_in(batch.value((*owner, ADJUSTMENT_SLOT)))
+def _known(batch: WriteBatch, board: Board, owner: MemberKey) -> Adjustment | None:
+    return adjustment_in(batch.value((*owner, adjustment_slot(board))))
 
 
 def _standing(batch: WriteBatch, board: Board, owner: MemberKey) -> Standing | None:
@@ -115,7 +116,7 @@ def _standing(batch: WriteBatch, board: Board, owner: MemberKey) -> Standing | N
 def _next_ms(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
     """The earliest time, from now, at which a correction overrides the member's score."""
     times = [batch.now_ms]
-    if (known := _known(batch, owner)) and known.is_correction:
+    if (known := _known(batch, board, owner)) and known.is_correction:
         times.append(known.at_ms + 1)
     if board.scoring.register is Kind.LATEST and (standing := _standing(batch, board, owner)):
         times.append(standing.reached_ms)
@@ -140,7 +141,7 @@ def _offset(batch: WriteBatch, board: Board, owner: MemberKey, score: int) -> in
     """What takes the counters that this agent has seen to `score`."""
     if board.scoring.register is not None:
         return 0
-    total, known = batch.total(owner), _known(batch, owner)
+    total, known = batch.total(owner), _known(batch, board, owner)
     offset = score - (total.score if total else 0) + (known.offset if known else 0)
     if abs(offset) > OFFSET_MAX:
         raise OutOfRange("out_of_range", "the current total is too large to correct", field="score")
@@ -151,7 +152,7 @@ def _keep_later_entry(
     batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
 ) -> None:
     """Keep a best score that is dated after a delayed correction."""
-    rule, known = board.scoring, _known(batch, owner)
+    rule, known = board.scoring, _known(batch, board, owner)
     if rule.register is Kind.BEST:
         slot = known.since_slot if known and known.is_correction else bytes([Kind.BEST])
         value, key = batch.value((*owner, slot)), (*owner, correction.since_slot)
@@ -223,9 +224,15 @@ def mark_board(batch: WriteBatch, board: Board, *, removal: bool) -> None:
             batch.write(key, MARKED)
 
 
-def write_adjustment(batch: WriteBatch, owner: MemberKey, adjustment: Adjustment) -> None:
+def adjustment_slot(board: Board) -> bytes:
+    """The slot that holds a member's correction or import on this board."""
+    return ADJUSTMENT_SLOT if board.scoring.register is None else OVERLAY_SLOT
+
+
+def write_adjustment(join: Join, key: Key, adjustment: Adjustment) -> None:
     """Replace a member's adjustment with a greater one, and update its total."""
-    key = (*owner, ADJUSTMENT_SLOT)
+    batch = join.batch
     current = batch.row(key)
     batch.write(key, adjustment.pack())
-    Join(batch).update_total(batch.rows[key], current)
+    if key[2] == ADJUSTMENT_SLOT:
+        join.update_total(batch.rows[key], current)

@@ -8,13 +8,14 @@ from dataclasses import dataclass
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Group, Note, ReadSet, count_each, errors_of
 from agent.boards.rules.best_latest import Register
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, Action, Adjustment, adjustment_in
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
 from agent.entry import Entry, name_bytes, time_ms
 from agent.errors import Malformed, Refused
 from agent.replica.corrections import (
     adjustable_board,
+    adjustment_slot,
     check_member,
     mark_board,
     open_route,
@@ -22,6 +23,7 @@ from agent.replica.corrections import (
     write_adjustment,
 )
 from agent.replica.entries import Write, take_effect
+from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
@@ -53,45 +55,48 @@ class ImportScores(_Import):
         return board, open_route(batch, board, self.window, batch.now_ms).space
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """Each member's adjustment, total and register."""
+        """Each member's adjustment, and its total or register."""
         try:
             board, space = self._target(batch)
         except Refused:  # `apply` reports it
             return ReadSet()
         owners = {(space, entry.member.encode(errors="replace")) for entry in self.group.entries}
-        slots = [bytes([kind]) for kind in (Kind.ADJUSTMENT, board.scoring.register) if kind]
-        return ReadSet({(*owner, slot) for owner in owners for slot in slots}, owners)
+        if (register := board.scoring.register) is None:
+            return ReadSet({(*owner, ADJUSTMENT_SLOT) for owner in owners}, owners)
+        slots = (OVERLAY_SLOT, register.to_bytes())
+        return ReadSet({(*owner, slot) for owner in owners for slot in slots})
 
     def apply(self, batch: WriteBatch) -> Imported:
         """Import every valid row whose member has no correction."""
         board, space = self._target(batch)
         if not self.dry_run:
             mark_board(batch, board, removal=False)
-        summary = Imported()
+        summary, join = Imported(), Join(batch)
         for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
             try:
-                self._import(batch, board, space, entry, summary)
+                self._import(join, board, space, entry, summary)
             except Refused as error:
                 summary.refused += errors_of([(index, error)])
         return summary
 
     def _import(
-        self, batch: WriteBatch, board: Board, space: bytes, entry: Entry, summary: Imported
+        self, join: Join, board: Board, space: bytes, entry: Entry, summary: Imported
     ) -> None:
         assert entry.score is not None
-        rule, member = board.scoring, name_bytes(entry.member)
+        batch, rule, member = join.batch, board.scoring, name_bytes(entry.member)
         check_member(batch, member)
         score = stored_score(board, entry.score)
         reached_ms = NEVER_MS if entry.at is None else time_ms(entry.at, batch.now_ms)
-        known = adjustment_in(batch.value((space, member, ADJUSTMENT_SLOT)))
+        key = (space, member, adjustment_slot(board))
+        known = adjustment_in(batch.value(key))
         if known is not None and known.is_correction:
             summary.superseded += 1
             return
         at_ms = batch.now_ms if known is None else max(batch.now_ms, known.at_ms + 1)
         new = Adjustment(Action.IMPORTED, at_ms, score, 0 if rule.register else score, reached_ms)
         if not self.dry_run:  # an unchanged row too: it must replace imports not yet received
-            write_adjustment(batch, (space, member), new)
-        if isinstance(rule, Register):
+            write_adjustment(join, key, new)
+        if isinstance(rule, Register) and batch.row((space, member, rule.register.to_bytes())):
             standing = rule.adjusted(new, lambda slot: batch.value((space, member, slot)))
             if standing is not None and standing.score != score:
                 summary.superseded += 1

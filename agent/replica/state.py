@@ -9,6 +9,7 @@ from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import Aside, aside_in
+from agent.boards.rules.base import Standing
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
@@ -156,6 +157,7 @@ class Outcome:
         alone.
     late: by space of a window that some agent has closed and that changed all the same: what that
         adds to the sum of its standings' digests; None where that is not known.
+    standings: see agent/replica/adjusted_standings.py.
     """
 
     state: State
@@ -166,6 +168,7 @@ class Outcome:
     deleted: list[Row] = field(default_factory=list)
     implied: Set[Key] = frozenset()
     late: Mapping[bytes, int | None] = field(default_factory=dict)
+    standings: Mapping[Row, Standing | None] = field(default_factory=dict)
 
     def durable_change(self, before: State) -> bool:
         """Whether there is anything to write (`times` alone is not)."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
+from agent.boards.rules.base import Standing
 from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.total import Total
 from agent.replica.state import Outcome, State
@@ -24,6 +25,7 @@ class Batch(NamedTuple):
     rows: Sequence[Row]
     totals: Mapping[MemberKey, Total | None]
     implied: Set[Key]
+    standings: Mapping[Row, Standing | None] = {}
 
     @property
     def end(self) -> int:
@@ -45,7 +47,8 @@ class Recent(NamedTuple):
             return Recent()
         if not outcome.rows:
             return self
-        batches = (*self.batches, Batch(before.lsn, outcome.rows, outcome.totals, outcome.implied))
+        newest = Batch(before.lsn, outcome.rows, outcome.totals, outcome.implied, outcome.standings)
+        batches = (*self.batches, newest)
         first = max(0, len(batches) - BATCHES_MAX)
         while first < len(batches) and outcome.state.lsn - batches[first].start > ROWS_MAX:
             first += 1
@@ -74,7 +77,7 @@ class Recent(NamedTuple):
             return None
         newer: set[Key] = set()
         rows: list[Row | None] = []
-        for _, changed, _, implied in reversed(batches):
+        for _, changed, _, implied, _ in reversed(batches):
             for row in reversed(changed):
                 key = row[:3]
                 rows.append(None if key in implied or key in newer else row)

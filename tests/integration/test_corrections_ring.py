@@ -7,6 +7,7 @@ import pytest_asyncio
 from cluster.local_ring.ring import LocalRing
 from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
+from tests.integration.file_damage import edit
 from tests.integration.local_ring_rig import all_met
 from tests.integration.regions_rig import SETTINGS, Regions, at, path
 from tests.waiting import eventually
@@ -36,6 +37,24 @@ async def load(regions, name, board, scores):
     rows = [{"member": member, "score": score} for member, score in scores.items()]
     url = path("boards", board, "import", "scores") + "?window=day"
     return await regions.send(name, "POST", url, {"entries": rows})
+
+
+async def damage_and_repair(regions):
+    await settled(regions.ring, flushed=True)
+    agent = regions.ring["b"]
+    await Cli(agent).says("audit")
+    for statement, member in (
+        ("UPDATE cells SET body = x'00' WHERE member = ?", b"di"),
+        ("DELETE FROM cells WHERE slot IN (x'4f', x'50') AND member = ?", b"cy"),
+        ("UPDATE totals SET slots = 2 WHERE member = ?", b"bob"),
+    ):
+        assert sum(edit(file, statement, member) for file in agent.databases)
+
+    async def audit_exit_code():
+        await Cli(agent).call("audit", "--repair")
+        return (await Cli(agent).call("audit")).exit_code
+
+    await eventually(audit_exit_code, equals=0)
 
 
 async def test_commands(regions):
@@ -120,8 +139,8 @@ async def test_life_of_a_window_with_imports_and_corrections(regions, tmp_path):
     await Cli().says("restore", tmp_path / "backup", "--config", config)
     await regions.start("b")
     await regions.holds_after_rebuild(expected)
-    await settled(regions.ring)
-    await Cli(regions.ring["b"]).says("audit")
+    await damage_and_repair(regions)
+    await regions.holds(expected)
 
     await regions.set_clock(at(days=1))
     for board, windows in (expected | {"timed": {DAY: {"ann": 5, "bob": 5}}}).items():

@@ -10,8 +10,10 @@ from agent.boards.windows.spec import WindowSpec
 from agent.crdt.adjustment import Action, Adjustment, adjustment_in
 from agent.crdt.slot import Kind
 from agent.entry import Entry
+from agent.projection.expected import changes_in
 from agent.replica.corrections import Correct
 from agent.replica.imports import ImportScores
+from agent.store.recent import Batch
 from tests.property.correction_oracle import Oracle
 from tests.unit.core_agents import DAY_MS, NOW_MS, TODAY, check_equal, meet, three, write
 
@@ -22,6 +24,15 @@ def score(agent, window="all"):
     slots = agent.store.snapshot().slots_of(agent.space("b", window), b"m")
     standing = agent.board("b").scoring.standing_of(slots)
     return standing and standing.score
+
+
+def projected(agent):
+    """The score that the agent's commits hand to Redis."""
+    for outcome in reversed(agent.store.outcomes):
+        batch = Batch(0, outcome.rows, outcome.totals, outcome.implied, outcome.standings)
+        for member in changes_in([batch], 0, {}, outcome.state.catalog).members:
+            return member.composite and member.score
+    return None
 
 
 def play(rule, value, at=None, key=None):
@@ -172,6 +183,7 @@ def run_history(rule, order, seed):
             agent.pull(peer, random.choice((1, 3, 100)), now)
             oracle.known |= oracles[peer].known
         agent.check()
+        assert projected(agent) == oracle.score(), seed
         assert score(agent) == oracle.score(), (seed, now - NOW_MS, step)
     meet(*agents)
     check_equal(agents)

@@ -26,7 +26,7 @@ from agent.boards.rules.base import (
 )
 from agent.boards.rules.kept_results import KeptResults
 from agent.crdt import body, hybrid_clock
-from agent.crdt.adjustment import ADJUSTMENT_KINDS, ADJUSTMENT_SLOT, Adjustment, adjustment_in
+from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
 from agent.entry import Entry, given_time, key_bytes, name_bytes
@@ -47,7 +47,7 @@ class Register(ScoringRule):
         """The members' registers and, if the board has any, their adjustments."""
         reads = super().reads(board, entries, writer)
         if board.has_adjusted_registers:
-            reads.cells |= {(space, member, ADJUSTMENT_SLOT) for space, member, _ in reads.cells}
+            reads.cells |= {(space, member, OVERLAY_SLOT) for space, member, _ in reads.cells}
         return reads
 
     def value(
@@ -98,16 +98,14 @@ class Register(ScoringRule):
         def value_of(slot: bytes) -> Value | None:
             return counting.value((key[0], key[1], slot))
 
-        known = adjustment_in(value_of(ADJUSTMENT_SLOT))
-        if (
-            known
-            and known.is_correction
-            and (at_ms is None or (at_ms >= known.at_ms and not retry))
-        ):
+        known = adjustment_in(value_of(OVERLAY_SLOT))
+        if known is None:
+            return self.standing_in(counting.value(key) or own)
+        if known.is_correction and (at_ms is None or (at_ms >= known.at_ms and not retry)):
             since = value_of(known.since_slot)
             if since is None or own > since:
                 counting.effect.values[key[0], key[1], known.since_slot] = own
-        return self.standing_from(value_of)
+        return self.adjusted(known, value_of)
 
     def standing_of(self, slots: Iterable[tuple[bytes, Value]]) -> Standing | None:
         """The standing of a member from all of its cells."""
@@ -115,7 +113,7 @@ class Register(ScoringRule):
 
     def standing_from(self, value_of: ValueOf) -> Standing | None:
         """The standing of a member, reading only the cells that decide it."""
-        if adjustment := adjustment_in(value_of(ADJUSTMENT_SLOT)):
+        if adjustment := adjustment_in(value_of(OVERLAY_SLOT)):
             return self.adjusted(adjustment, value_of)
         value = value_of(self.register.to_bytes())
         return None if value is None else self.standing_in(value)
@@ -133,18 +131,18 @@ class Register(ScoringRule):
         """The registers and the adjustment; entries that a correction overrode are marked."""
         cells = [row for row in rows if row.slot[0] in self.kinds]
         values = {row.slot: row.value for row in cells}
-        known = adjustment_in(values.get(ADJUSTMENT_SLOT))
+        known = adjustment_in(values.get(OVERLAY_SLOT))
         if known is None or not known.is_correction:
             return super().parts(cells)
         standing, parts = self.standing_from(values.get), list[Part]()
         for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
-            counts = row.slot == ADJUSTMENT_SLOT or self.standing_in(row.value) == standing
+            counts = row.slot == OVERLAY_SLOT or self.standing_in(row.value) == standing
             parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]
         return parts
 
     def part(self, row: Row) -> Sequence[Part]:
         """The score in a register, and who wrote it."""
-        if row.slot == ADJUSTMENT_SLOT:
+        if row.slot == OVERLAY_SLOT:
             return adjustment_parts(row, additive=False)
         score, reached_ms, _ = self.standing_in(row.value)
         return [Part(self.name, row.inc, score, reached_ms)]
@@ -176,7 +174,7 @@ class Best(Register):
 
     name = "best"
     options = frozenset({"results", "decimals", "columns"})
-    kinds = ADJUSTMENT_KINDS | {Kind.BEST}
+    kinds = frozenset({Kind.BEST, Kind.OVERLAY, Kind.SINCE_CORRECTION})
     register = Kind.BEST
     kept = KeptBest
     default_range = NOT_NEGATIVE
@@ -216,7 +214,7 @@ class Latest(Register):
 
     name = "latest"
     options = frozenset({"decimals", "columns"})
-    kinds = ADJUSTMENT_KINDS | {Kind.LATEST}
+    kinds = frozenset({Kind.LATEST, Kind.OVERLAY, Kind.SINCE_CORRECTION})
     register = Kind.LATEST
 
     def value(
