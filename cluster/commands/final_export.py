@@ -23,6 +23,7 @@ from agent.errors import Refused
 from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, read_row, value_of
 from agent.finals.signing import is_signed
 from agent.text_files import encoding_of
+from cluster.commands.final_order import MergedOrder
 
 LINE_BYTES_MAX = 64 * 2**10  # the longest line is far shorter; a file of another kind may have any
 WHOLE_LINE = (b"}\n", b"}\r\n")
@@ -112,11 +113,14 @@ class Hashes:
         parts = 1 if header.shards is UNSET else len(header.shards)
         self._parts = [FinalHash(bytes.fromhex(header.space)) for _ in range(parts)]
         self._before: RowLine | None = None
+        self._order = MergedOrder() if sum(map(bool, header.shards or ())) > 1 else None
 
     def add(self, line: RowLine, row: FinalRow) -> None:
         """Add the next row; ValueError where its place in the merged final is not its own."""
         shard = 0 if line.shard is UNSET else line.shard
-        if shard >= len(self._parts):
+        if {line.shard is UNSET, line.shard_rank is UNSET} != {self._header.shards is UNSET}:
+            raise ValueError("the shard fields do not match the header")
+        if not 0 <= shard < len(self._parts):
             raise ValueError(f"shard {shard} is out of range for {len(self._parts)} shards")
         before, self._before = self._before, line
         tied = before is not None and (before.score, before.rank) == (line.score, line.rank)
@@ -124,6 +128,8 @@ class Hashes:
             raise ValueError(f"rank {line.rank} is inconsistent with row {line.row}")
         if line.value != value_of(line.score, self._header.score_format or INTEGERS):
             raise ValueError("the value does not match the score")
+        if self._order is not None:
+            self._order.add(line)
         self._parts[shard].add(row)
 
     def fit(self) -> bool:
