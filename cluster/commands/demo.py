@@ -6,6 +6,8 @@ from pathlib import Path
 
 import click
 
+from cluster.commands.table_options import date_order_option, decimal_mark_option
+
 
 @click.command(
     short_help="Replay real data through a network partition.",
@@ -28,6 +30,8 @@ import click
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="JSON file of board definitions for --input.",
 )
+@decimal_mark_option
+@date_order_option
 @click.option(
     "--seed",
     default=1,
@@ -51,6 +55,7 @@ def demo(
     seed: int,
     folder: Path | None,
     as_json: bool,
+    **conventions: str | None,
 ) -> None:
     """Replay real data in three regions through a network partition, then verify the scores.
 
@@ -58,4 +63,14 @@ def demo(
     """
     from cluster.commands.demo_run import run_demo
 
-    run_demo(whole_year, rows, input_file, boards, seed, folder, keep=keep, as_json=as_json)
+    run_demo(
+        whole_year,
+        rows,
+        input_file,
+        boards,
+        seed,
+        folder,
+        keep=keep,
+        as_json=as_json,
+        **conventions,
+    )

@@ -29,9 +29,10 @@ from cluster.demo import run as story
 from cluster.demo.departures import EVERY, Departures
 from cluster.demo.replay import ClockError
 from cluster.demo.run import Options, Result
-from cluster.demo.workload import InputError, OwnInput, Workload
+from cluster.demo.workload import OwnInput, Workload
 from cluster.local_ring.latency import Latencies
 from cluster.local_ring.ring import LocalRing, RingError
+from cluster.tables.records import InputError
 
 LOOK_S = 0.5
 START_AND_CHECK_S, ROWS_PER_S = 30, 1_400  # on two cores
@@ -47,10 +48,11 @@ def run_demo(
     *,
     keep: bool,
     as_json: bool,
+    **conventions: str | None,
 ) -> None:
     """Run `tallyring demo` with its options, and exit: 0 only if everything was right."""
     console = Console(stderr=as_json)
-    options = Options(_workload(whole_year, rows, input_file, boards), seed, folder)
+    options = Options(_workload(whole_year, rows, input_file, boards, **conventions), seed, folder)
     console.print(_plan(options.workload), highlight=False)
     try:
         result = run(options, console, keep=keep)
@@ -68,7 +70,11 @@ def run_demo(
 
 
 def _workload(
-    whole_year: bool, rows: int | None, input_file: Path | None, boards: Path | None
+    whole_year: bool,
+    rows: int | None,
+    input_file: Path | None,
+    boards: Path | None,
+    **conventions: str | None,
 ) -> Workload:
     if input_file is None:
         if boards is not None:
@@ -77,7 +83,7 @@ def _workload(
     if whole_year or rows is not None:
         raise CommandError("--all and --rows cannot be used with --input")
     try:
-        return OwnInput(input_file, boards)
+        return OwnInput(input_file, boards, **conventions)
     except InputError as error:
         raise CommandError(str(error), "see 'tallyring demo --help' for the file formats") from None
 

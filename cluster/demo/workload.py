@@ -10,7 +10,7 @@ the columns
     member   the member
     add      an integer, for boards with rule `sum`; or
     score    an integer, for boards with rule `best` or `latest`
-    at       optional: RFC 3339 or ms since 1970; without it, 2020-01-01 plus the row's number in ms
+    at       optional: a date or ms since 1970; without it, 2020-01-01 plus the row's number in ms
     data     optional, beside `score`: JSON, shown with the score
 
 Boards come from a JSON file `{"board": {"rule": ..., "order": ..., "ties": ..., ...}}` in the form
@@ -20,15 +20,12 @@ of PUT /v1/boards/{board}; those that it does not name are taken as `sum` (rows 
 
 from __future__ import annotations
 
-import csv
 import gzip
 import json
 import re
 import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -39,16 +36,16 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
+from cluster.tables.records import Field, InputError, Record
+from cluster.tables.table import Conventions, Table
 
 REGIONS_MAX = 8
-COLUMNS = ("region", "board", "member", "add", "score", "at", "data")
+_FIELDS = {
+    name: Field((name,), required=name in ("region", "board"))
+    for name in ("region", "board", "member", "add", "score", "at", "data")
+}
 _DEFAULT_AT_MS = 1_577_836_800_000
 _REGION = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class InputError(Exception):
-    """An input file can't be used; the text names the file, line and column."""
 
 
 class Retry(NamedTuple):
@@ -116,14 +113,21 @@ class OwnInput:
 
     pace = None
 
-    def __init__(self, path: Path, boards: Path | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        boards: Path | None = None,
+        decimal_mark: str | None = None,
+        date_order: str | None = None,
+    ) -> None:
         given = _read_boards(boards) if boards else {}
         self._rows: list[Row] = []
         self.skipped = 0
         regions: dict[str, None] = {}
         self.boards: dict[str, BoardSpec] = {}
-        for line, record in _records(path):
-            row = _own_row(record, line, given, self.boards)
+        table = Table(path, _FIELDS, Conventions(decimal_mark, date_order, spaces="keep"))
+        for record in table.records:
+            row = _own_row(table, record, given, self.boards)
             if row is None:
                 self.skipped += 1
                 continue
@@ -158,107 +162,44 @@ def _json(text: str, place: str) -> Any:
         raise InputError(f"{place}: not JSON: {error}") from error
 
 
-def _records(path: Path) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The file's rows as (place, record)."""
-    is_json = {".json", ".jsonl", ".ndjson"} & set(map(str.lower, path.suffixes))
-    try:
-        yield from (_json_lines if is_json else _csv_lines)(path, _read(path))
-    except csv.Error as error:
-        raise InputError(f"{path}: invalid CSV: {error}") from error
-
-
-def _json_lines(path: Path, text: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    for number, line in enumerate(StringIO(text), 1):
-        if not line.strip():
-            continue
-        record = _json(line, f"{path}:{number}")
-        if not isinstance(record, dict):
-            raise InputError(f"{path}:{number}: not a JSON object")
-        yield f"{path}:{number}", record
-
-
-def _csv_lines(path: Path, text: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Read CSV as spreadsheets save it. Cells are not trimmed: spaces may be part of a name."""
-    first_line = text.lstrip().partition("\n")[0]
-    delimiter = max(",;\t|", key=first_line.count)
-    padded = f"{delimiter} " in first_line
-    reader = csv.reader(StringIO(text), delimiter=delimiter, skipinitialspace=padded)
-    rows = (row for row in reader if "".join(row).strip() and row != ["sep=", ""])
-    header = [name.strip().lower() for name in next(rows, ())]
-    for name in COLUMNS:
-        if header.count(name) > 1:
-            raise InputError(f"{path}:{reader.line_num}: duplicate column {name!r}")
-    if header and "region" not in header:
-        raise InputError(f"{path}:{reader.line_num}: expected a header with a 'region' column")
-    for row in rows:
-        place = f"{path}:{reader.line_num}"
-        if len(row) != len(header):
-            raise InputError(f"{place}: expected {len(header)} columns, found {len(row)}")
-        record = {name: cell for name, cell in zip(header, row, strict=True) if cell}
-        if "data" in record:
-            record["data"] = _json(record["data"], f"{place}: data")
-        yield place, record
-
-
 def _own_row(
-    record: dict[str, Any],
-    place: str,
+    table: Table,
+    record: Record,
     given: Mapping[str, BoardSpec],
     boards: dict[str, BoardSpec],
 ) -> Row | None:
     """Parse one row, and add its board to `boards`; None for a row that adds 0."""
-    unknown = record.keys() - set(COLUMNS)
-    if unknown:
-        raise InputError(f"{place}: unknown column {min(unknown)!r}; known: {', '.join(COLUMNS)}")
-    region = _text(record, "region", place).lower()
-    board, member = _text(record, "board", place), _text(record, "member", place)
+    place, values = f"{table.records.path}:{record.line}", record.values
+    region = table.text(record, "region").lower()
+    board, member = table.text(record, "board"), table.text(record, "member")
     if not _REGION.fullmatch(region):
         raise InputError(f"{place}: region: {region!r} is not a valid name (a-z 0-9 . _ -)")
     if not BOARD_NAME.fullmatch(board):
         raise InputError(f"{place}: board: {board!r} is not a valid name (a-z 0-9 . _ -)")
-    if ("add" in record) == ("score" in record):
+    if ("add" in values) == ("score" in values):
         raise InputError(f"{place}: either 'add' or 'score' is required")
-    column = "add" if "add" in record else "score"
+    column = "add" if "add" in values else "score"
     rule = "sum" if column == "add" else "best"
     spec = boards.setdefault(board, given.get(board) or BoardSpec(board, rule, ties="member"))
     if (spec.rule == "sum") != (column == "add"):
         raise InputError(f"{place}: {column}: board {board!r} has rule {spec.rule!r}")
-    number = _integer(record[column], f"{place}: {column}")
+    number = _integer(table.number(record, column), f"{place}: {column}")
     if column == "add" and number == 0:
         return None
-    at_ms = _DEFAULT_AT_MS + int(place.rpartition(":")[2])
-    if "at" in record:
-        at_ms = _own_time(record["at"], place)
-    return Row(region, (Entry(board, member, number, at_ms, record.get("data")),))
-
-
-def _text(record: Mapping[str, Any], column: str, place: str) -> str:
-    value = record.get(column)
-    if not isinstance(value, str) or not value:
-        raise InputError(f"{place}: {column}: missing, or not text")
-    return value
+    at = str(values.get("at", _DEFAULT_AT_MS + record.line))
+    at_ms = int(at) if re.fullmatch(r"-?\d{1,18}", at) else table.time_ms(record, "at")
+    return Row(region, (Entry(board, member, number, at_ms, table.document(record, "data")),))
 
 
 def _integer(value: Any, place: str) -> int:
     try:
         if isinstance(value, str):
-            return int(re.sub(r"\.00?$", "", value))  # "1.000" could mean a thousand
+            return int(value)
         if not isinstance(value, bool) and value == int(value):
             return int(value)
     except (TypeError, ValueError, OverflowError):
         pass
     raise InputError(f"{place}: {value!r} is not an integer")
-
-
-def _own_time(value: Any, place: str) -> int:
-    text = str(value)
-    if re.fullmatch(r"-?\d{1,18}", text):
-        return int(text)
-    try:
-        moment = datetime.fromisoformat(text.strip())
-        return (moment - _EPOCH) // timedelta(milliseconds=1)
-    except (TypeError, ValueError) as error:
-        raise InputError(f"{place}: at: {text!r} is not an RFC 3339 time with an offset") from error
 
 
 def _read_boards(path: Path) -> dict[str, BoardSpec]:

@@ -34,7 +34,7 @@ def test_own_csv(tmp_path: Path) -> None:
 
 def test_own_json_lines_with_boards(tmp_path: Path) -> None:
     file, boards = tmp_path / "own.jsonl", tmp_path / "boards.json"
-    file.write_text('\n{"region": "eu", "board": "laps", "member": "ann", "score": 71.0}\n')
+    file.write_text('\n{"region": "eu", "board": "laps", "member": "ann", "score": 71.0, "x": 1}\n')
     definition = {"rule": "best", "order": "low", "score": {"min": 0, "max": 99}}
     boards.write_text(json.dumps({"laps": definition}))
     own = OwnInput(file, boards)
@@ -47,11 +47,10 @@ def test_own_json_lines_with_boards(tmp_path: Path) -> None:
     [
         ('{"region": "eu", "board": "b", "member": "m"}', "either 'add' or 'score'"),
         ('{"region": "eu", "board": "b", "member": "m", "add": 1.5}', "1.5 is not an integer"),
-        ('{"region": "eu", "board": "b", "member": "m", "add": true}', "True is not an integer"),
+        ('{"region": "eu", "board": "b", "member": "m", "add": true}', "True is not a number"),
         ('{"region": "eu", "board": "b", "add": 1}', "member: missing"),
         ('{"region": "e u", "board": "b", "member": "m", "add": 1}', "region: 'e u'"),
         ('{"region": "eu", "board": "b", "member": "m", "add": 1, "at": "soon"}', "RFC 3339"),
-        ('{"region": "eu", "board": "b", "member": "m", "add": 1, "x": 1}', "unknown column 'x'"),
         ("[1]", "not a JSON object"),
         ("{", "not JSON"),
         ("", "no rows"),

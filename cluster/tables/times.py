@@ -1,0 +1,74 @@
+"""Parses common spellings of dates and times."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from functools import lru_cache
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_UNIX = re.compile(r"(\d{9,10}|\d{13})(\.\d+)?")  # 12 digits could be YYYYMMDDhhmm
+_COMPACT = re.compile(r"^(20\d{6})(\d{4}|\d{6})$")
+_UNIX_SECONDS_MAX = 10**11  # the year 5138 in seconds, 1973 in milliseconds
+_CLOCK = re.compile(
+    r"(?:T|,? (?:AT )?)(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<half>[AP]M)?"
+    r" ?(?P<utc>Z|UTC|GMT)?(?P<offset>[+-]\d\d(?::?\d\d)?)?$"
+)
+_ORNAMENTS = re.compile(r"^(MON|TUE|WED|THU|FRI|SAT|SUN)[A-Z]*|(?<=\d)(ST|ND|RD|TH)|(?<=SEP)T\b")
+_UNAMBIGUOUS = ("%Y %m %d", "%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y", "%d %b %y", "%Y %b %d")
+_LAYOUTS = {"dmy": ("%d %m %Y", "%d %m %y"), "mdy": ("%m %d %Y", "%m %d %y")}
+
+
+def time_readings(text: str) -> dict[str, datetime]:
+    """Return the time under each date order (`dmy`, `mdy`) that fits, or raise ValueError."""
+    text = _COMPACT.sub(r"\1T\2", " ".join(text.upper().split()))
+    with suppress(ValueError):
+        if _UNIX.fullmatch(text):
+            number = float(text)
+            ms = round(number * 1_000 if number < _UNIX_SECONDS_MAX else number)
+            return dict.fromkeys(_LAYOUTS, _EPOCH + timedelta(milliseconds=ms))
+        if not text[:9].isdecimal() or len(text) == len("YYYYMMDD"):
+            return dict.fromkeys(_LAYOUTS, datetime.fromisoformat(text))
+    with suppress(ValueError):
+        clock = _CLOCK.search(text)
+        days = _dates(text[: clock.start()] if clock else text)
+        if days:
+            of_day = _time_of_day(clock) if clock else time()
+            return {order: datetime.combine(day, of_day) for order, day in days.items()}
+    raise ValueError("is not a date; use RFC 3339, for example 2026-11-30T13:00:00Z")
+
+
+def unix_ms(moment: datetime, zone: tzinfo | None) -> int:
+    """Convert a time, which is in `zone` unless it has an offset; ValueError if ambiguous."""
+    if moment.tzinfo is None:
+        if zone is None:
+            raise ValueError("has no UTC offset and the board uses local time; pass --timezone")
+        moment = moment.replace(tzinfo=zone)
+        if moment.time() != time() and moment.utcoffset() != moment.replace(fold=1).utcoffset():
+            raise ValueError(f"is skipped or repeated by a clock change in {zone}; add an offset")
+    return (moment - _EPOCH) // timedelta(milliseconds=1)
+
+
+@lru_cache(4_096)
+def _dates(text: str) -> dict[str, date]:
+    words = re.sub(r"[-/., ]+", " ", _ORNAMENTS.sub("", text)).strip()
+    days = {}
+    for order, layouts in _LAYOUTS.items():
+        for layout in (*_UNAMBIGUOUS, *layouts):
+            with suppress(ValueError):
+                days[order] = datetime.strptime(words, layout).replace(tzinfo=UTC).date()
+                break
+    if re.fullmatch(r"\d\d-\d\d-\d\d", text):  # the year could be first or last
+        return {}
+    return days
+
+
+def _time_of_day(clock: re.Match[str]) -> time:
+    hour = int(clock["hour"])
+    if clock["half"]:
+        if not 1 <= hour <= 12:
+            raise ValueError("hour is out of range")
+        hour = hour % 12 + (12 if clock["half"] == "PM" else 0)
+    offset = clock["offset"] or ("Z" if clock["utc"] else "")
+    return time.fromisoformat(f"{hour:02}{clock['rest']}{offset}")
