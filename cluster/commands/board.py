@@ -11,6 +11,8 @@ import click
 
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
+from cluster.commands.board_export import export_board
+from cluster.commands.board_import import import_board
 from cluster.commands.corrections import remove_score, set_score
 from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, end_of, plural, safe
@@ -27,6 +29,8 @@ def board() -> None:
     """Manage boards and their scores."""
 
 
+board.add_command(import_board)
+board.add_command(export_board)
 board.add_command(set_score)
 board.add_command(remove_score)
 

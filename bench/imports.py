@@ -1,0 +1,76 @@
+"""Measures `tallyring board import` against batched writes of as many new members."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from bench import requests
+from bench.figures import Aim, Figure
+from bench.load import Clients, Load, LoadError
+from bench.world import NEW, Scale
+from bench.writes import BATCH, BATCH_CONNECTIONS
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import until_included
+from cluster.local_ring.ring import LocalRing
+
+BASELINE = "batches of 100"
+WRITE_S_MAX = 3_600.0
+SHUFFLE_PRIME = 7_368_787
+# A child inherits its parent's peak memory, so a small process starts and measures the command.
+_MEASURE = """
+import resource, subprocess, sys
+code = subprocess.call([sys.executable, "-m", "cluster.cli", *sys.argv[1:]])
+peak = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
+print(peak / (2**20 if sys.platform == "darwin" else 2**10))
+sys.exit(code)
+"""
+
+
+async def imports(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Time both on an empty agent, until every member is in Redis."""
+    rows = scale.population
+    async with LocalRing(("bench",), folder=folder / "writes") as ring:
+        await ring.define([NEW])
+        write_s = await _write(ring["bench"], rows) + await _projection_s(ring["bench"])
+    source = folder / "scores.csv"
+    with source.open("w") as file:
+        file.write("member,score\n")
+        file.writelines(f"n{n * SHUFFLE_PRIME % rows:010},{n}\n" for n in range(rows))
+    async with LocalRing(("bench",), folder=folder / "import") as ring:
+        await ring.define([NEW])
+        import_s, peak_mib = await _import(ring["bench"], source, rows)
+        import_s += await _projection_s(ring["bench"])
+    name, baseline = f"import of {rows:,} unsorted CSV rows", (rows / write_s,)
+    yield Figure(name, "rows/s", (rows / import_s,), Aim(0.5), {BASELINE: baseline}, BASELINE)
+    yield Figure("peak memory of the import command", "MiB", (peak_mib,), Aim(200, at_least=False))
+
+
+async def _write(agent: LocalAgent, rows: int) -> float:
+    arguments = (NEW.name, False, BATCH, 0, rows // BATCH)
+    load = Load(requests.new_batches, arguments, BATCH_CONNECTIONS, again=False)
+    with Clients() as clients:
+        driven = await clients.drive(load.at(agent.port, WRITE_S_MAX))
+    return rows / (driven.per_s * BATCH)
+
+
+async def _import(agent: LocalAgent, source: Path, rows: int) -> tuple[float, float]:
+    command = ("board", "import", NEW.name, str(source), "--url", agent.url, "--json")
+    started = time.perf_counter()
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", _MEASURE, *command, stdout=asyncio.subprocess.PIPE
+    )
+    lines = (await process.communicate())[0].splitlines()
+    if process.returncode or json.loads(lines[0])["imported"] != rows:
+        raise LoadError(f"the import failed: {lines}")
+    return time.perf_counter() - started, float(lines[1])
+
+
+async def _projection_s(agent: LocalAgent) -> float:
+    started = time.perf_counter()
+    await until_included([agent], time.time_ns() // 1_000_000, NEW.name)
+    return time.perf_counter() - started

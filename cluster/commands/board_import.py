@@ -1,0 +1,57 @@
+"""`tallyring board import` loads scores or results from a file or a Redis sorted set."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from cluster.commands.api import Api, api_options
+from cluster.commands.table_options import date_order_option, decimal_mark_option
+from cluster.commands.terminal import dry_run_option
+
+
+@click.command(
+    "import",
+    short_help="Import scores from a file or Redis.",
+    epilog="Example: tallyring board import xp redis://127.0.0.1:6379 --redis-key xp",
+)
+@click.argument("board")
+@click.argument("source")
+@click.option("--redis-key", help="Sorted set to read when SOURCE is a Redis URL.")
+@click.option("--window", help="Name or ID of the window that receives the scores. Default: all.")
+@click.option("--results", is_flag=True, help="Rows are dated results, not current scores.")
+@click.option("--member-column", help="Column of member IDs. Default: member.")
+@click.option(
+    "--score-column",
+    multiple=True,
+    help="Column of scores. Default: score. On a board with columns, NAME=HEADER; can be repeated.",
+)
+@click.option(
+    "--at-column",
+    help="Column of times. Default: at or reached_at; with --results also timestamp or date.",
+)
+@click.option("--id-column", help="With --results: column of result IDs, unique per member.")
+@click.option("--data-column", help="With --results: column of JSON to store with each score.")
+@decimal_mark_option
+@date_order_option
+@click.option(
+    "--timezone",
+    help="IANA zone of times without an offset. Default: UTC, unless the board uses another zone.",
+)
+@click.option(
+    "--spaces",
+    type=click.Choice(["trim", "keep"]),
+    help="How to treat spaces around IDs in CSV. Default: reject them.",
+)
+@dry_run_option
+@api_options
+def import_board(api: Api, **options: Any) -> None:
+    """Import scores into BOARD from SOURCE: a CSV or JSON Lines file, or a Redis URL.
+
+    The whole source is validated before anything is written. Repeating an import, in any region,
+    counts once; run an interrupted import again to finish it.
+    """
+    from cluster.commands.board_import_run import run_import
+
+    run_import(api, **options)

@@ -1,0 +1,144 @@
+"""Turns the options of `tallyring board import` into an import, and prints its summary."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import asdict, dataclass
+from datetime import UTC, tzinfo
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import click
+import msgspec
+
+from agent.boards.definition import Definition
+from cluster.commands.api import Api, segment
+from cluster.commands.terminal import CommandError, plural, progress_bar
+from cluster.tables.records import Field
+from cluster.tables.table import Conventions
+from cluster.transfer.importing import Import, Summary
+from cluster.transfer.sources import FileSource, RedisSource, Source, Validator
+from cluster.transfer.spool import Spool
+
+CLOSED_SHOWN_MAX = 10
+
+
+@dataclass(frozen=True, slots=True)
+class _FileOptions:
+    results: bool
+    member_column: str | None
+    score_column: tuple[str, ...]
+    at_column: str | None
+    id_column: str | None
+    data_column: str | None
+    decimal_mark: str | None
+    date_order: str | None
+    timezone: str | None
+    spaces: str | None
+
+
+def run_import(
+    api: Api,
+    board: str,
+    source: str,
+    redis_key: str | None,
+    window: str | None,
+    dry_run: bool,
+    **file_options: Any,
+) -> None:
+    """Run the command."""
+    options = _FileOptions(**file_options)
+    _check_usage(source, redis_key, window, options)
+    definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
+    validator = Validator(definition, results=options.results)
+    reader: Source
+    if redis_key is None:
+        fields, zone = _fields(options, validator.format.names), _zone(options, definition)
+        conventions = Conventions(options.decimal_mark, options.date_order, zone, options.spaces)
+        reader = FileSource(Path(source), fields, conventions, validator, results=options.results)
+    elif validator.format.columns:
+        raise CommandError(
+            f"board {board!r} has columns, but a sorted set has one score per member"
+        )
+    else:
+        reader = RedisSource(source, redis_key, validator)
+    target = None if options.results else window or "all"
+    content_keys = options.results and not options.id_column
+    try:
+        with closing(Spool(content_keys=content_keys)) as spool, progress_bar() as progress:
+            job = Import(api, board, target, validator.format, reader, progress)
+            summary = job.run(spool, dry_run=dry_run)
+    except sqlite3.Error as error:
+        hint = "set TMPDIR to a directory with free space"
+        raise CommandError(f"cannot spool the source: {error}", hint) from None
+    api.show(asdict(summary), lambda: _report(summary))
+
+
+def _check_usage(
+    source: str, redis_key: str | None, window: str | None, options: _FileOptions
+) -> None:
+    is_redis = source.startswith(("redis://", "rediss://", "unix://"))
+    if "://" in source and not is_redis:
+        raise click.UsageError("SOURCE must be a file, or a redis://, rediss:// or unix:// URL")
+    if is_redis != (redis_key is not None):
+        raise click.UsageError("a Redis URL and --redis-key must be used together")
+    for name, value in asdict(options).items():
+        if is_redis and value:
+            raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
+    if options.results and window:
+        raise click.UsageError("--window cannot be combined with --results: dates select windows")
+    if not options.results and (options.id_column or options.data_column):
+        raise click.UsageError("--id-column and --data-column require --results")
+
+
+def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
+    fields = {"member": Field((options.member_column or "member",), option="--member-column")}
+    headers = {name: name for name in columns or ["score"]}
+    if not columns and len(options.score_column) > 1:
+        raise click.UsageError("--score-column can be repeated only on a board with columns")
+    for mapping in options.score_column:
+        name, _, header = mapping.partition("=") if columns else ("score", "", mapping)
+        if name not in headers or not header:
+            raise click.UsageError(
+                f"--score-column: expected NAME=HEADER, where NAME is one of {', '.join(headers)}"
+            )
+        headers[name] = header
+    for name, header in headers.items():
+        option = f"--score-column {name}=HEADER" if columns else "--score-column"
+        fields[name] = Field((header,), option=option)
+    times = ("at", "reached_at", "timestamp", "date") if options.results else ("at", "reached_at")
+    fields["at"] = Field(times, options.results, "--at-column")
+    named = {"at": options.at_column, "key": options.id_column, "data": options.data_column}
+    return fields | {name: Field((header,)) for name, header in named.items() if header}
+
+
+def _zone(options: _FileOptions, definition: Definition) -> tzinfo | None:
+    if options.timezone is None:
+        return UTC if all(spec.zone == "UTC" for spec in definition.windows) else None
+    try:
+        return ZoneInfo(options.timezone)
+    except (KeyError, ValueError, OSError):
+        raise click.UsageError(
+            f"--timezone: {options.timezone!r} is not an IANA zone such as Europe/Berlin"
+        ) from None
+
+
+def _report(summary: Summary) -> str:
+    target = f"{summary.board} {summary.window or 'results'}"
+    verb = "would import" if summary.dry_run else "imported"
+    lines = [f"{target}: {verb} {summary.imported:,} of {plural(summary.rows, 'row')}"]
+    counts = {
+        "already imported": summary.unchanged,
+        "repeated in the source": summary.duplicates,
+        "superseded by a correction, or by a better or newer score": summary.superseded,
+        "skipped: the member was erased": summary.erased,
+        "skipped: no open window contains the date": summary.too_late,
+    }
+    for window in sorted(summary.closed)[-CLOSED_SHOWN_MAX:]:
+        counts[f"not counted in closed window {window}"] = summary.closed[window]
+    counts["more closed windows; --json lists all"] = len(summary.closed) - CLOSED_SHOWN_MAX
+    lines += [f"  {count:,} {label}" for label, count in counts.items() if count > 0]
+    return "\n".join([*lines, "Nothing was changed."] if summary.dry_run else lines)

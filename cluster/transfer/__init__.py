@@ -1,0 +1,1 @@
+"""Imports scores into a board and exports them, through the HTTP API."""

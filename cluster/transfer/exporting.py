@@ -1,0 +1,123 @@
+"""Writes a window's live or final standings as CSV or JSON Lines."""
+
+from __future__ import annotations
+
+import csv
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from agent.entry import rfc3339
+from agent.limits import PAGE_MEMBERS_MAX
+from agent.score_text import to_text
+from cluster.commands.api import Api, segment
+from cluster.commands.final_export import verify
+from cluster.tables.text import escape
+from cluster.transfer.retries import Progress, with_retries
+from cluster.transfer.spool import temporary_database
+
+PASSES_MAX = 3
+_FIELDS = ("rank", "member", "score", "reached_at")
+
+
+@dataclass(slots=True)
+class Exported:
+    """The outcome. `moved`: ranks shifted between pages. `missing`: members that were not read."""
+
+    board: str
+    window: str
+    rows: int = 0
+    erased: int = 0
+    moved: bool = False
+    missing: int = 0
+
+
+def export_live(api: Api, board: str, window: str, output: Path, progress: Progress) -> Exported:
+    """Export each ranked member once.
+
+    A member that overtakes the cursor is on no page, so the window is reread if any are missing.
+    """
+    definition = api.get(f"/v1/boards/{segment(board)}")["definition"]
+    summary, has_data = Exported(board, window), False
+    with closing(temporary_database()) as database:
+        database.execute("CREATE TABLE entries (member PRIMARY KEY, rank, entry)")
+        for _ in range(PASSES_MAX):
+            offset = total = 0
+            for page in _pages(api, board, summary.window):
+                entries, total, summary.window = page["entries"], page["total"], page["window"]
+                summary.moved |= page["offset"] != offset
+                has_data |= any(entry["data"] is not None for entry in entries)
+                database.executemany(
+                    "REPLACE INTO entries VALUES (?, ?, ?)",
+                    [(entry["member"], entry["rank"], json.dumps(entry)) for entry in entries],
+                )
+                offset += len(entries)
+                progress("Exporting", offset, total)
+            (summary.rows,) = database.execute("SELECT count(*) FROM entries").fetchone()
+            summary.missing = max(0, total - summary.rows)
+            if not summary.missing:
+                break
+        rows = database.execute("SELECT entry FROM entries ORDER BY rank, rowid")
+        columns = [column["name"] for column in definition.get("columns") or ()]
+        _write(output, (json.loads(entry) for (entry,) in rows), columns, has_data=has_data)
+    return summary
+
+
+def export_final(
+    api: Api, board: str, window: str, output: Path, query: dict[str, Any]
+) -> Exported:
+    """Download the signed export next to `output`, verify it, and convert it."""
+    signed = output.with_suffix(".signed")
+    with signed.open("wb") as file:
+        path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/final"
+        api.download(path, query | {"format": "jsonl"}, {}, file.write)
+    header = verify(signed).header
+    summary = Exported(board, header.window)
+
+    def entries(lines: Iterable[bytes]) -> Iterator[dict[str, Any]]:
+        for row in map(json.loads, islice(lines, 1, header.members + 1)):
+            if row["member"] is None:
+                summary.erased += 1
+                continue
+            summary.rows += 1
+            reached_at = None if row["reached_ms"] is None else rfc3339(row["reached_ms"])
+            yield row | {"score": row.get("value", row["score"]), "reached_at": reached_at}
+
+    with signed.open("rb") as lines:
+        columns = header.score_format.names if header.score_format else ()
+        _write(output, entries(lines), columns, has_data=False)
+    return summary
+
+
+def _pages(api: Api, board: str, window: str) -> Iterator[dict[str, Any]]:
+    read = partial(api.get, f"/v1/boards/{segment(board)}/entries", limit=PAGE_MEMBERS_MAX)
+    page = with_retries(partial(read, window=window))
+    yield page
+    while page["next"] is not None:
+        page = with_retries(partial(read, window=page["window"], cursor=page["next"]))
+        yield page
+
+
+def _write(
+    output: Path, entries: Iterable[dict[str, Any]], columns: Sequence[str], *, has_data: bool
+) -> None:
+    extra = ["data"] if has_data else []
+    if output.suffix.lower() != ".csv":
+        with output.open("w", encoding="utf-8") as file:
+            for entry in entries:
+                record = {name: entry[name] for name in (*_FIELDS, *extra)}
+                file.write(json.dumps(record, ensure_ascii=False) + "\n")
+        return
+    with output.open("w", encoding="utf-8-sig", newline="") as file:  # Excel needs the BOM
+        writer = csv.writer(file)
+        writer.writerow(["rank", "member", *(columns or ["score"]), "reached_at", *extra])
+        for entry in entries:
+            scores = [entry["score"][name] for name in columns] or [entry["score"]]
+            cells = [entry["rank"], escape(entry["member"]), *map(to_text, scores)]
+            data = ["" if entry[name] is None else json.dumps(entry[name]) for name in extra]
+            writer.writerow([*cells, entry["reached_at"], *data])
