@@ -26,7 +26,11 @@ from agent.limits import REQUEST_BYTES_MAX
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A request as its handler sees it. `read`: its body, once it was read."""
+    """A request as its handler sees it.
+
+    read: its body, once it was read.
+    origin: if the handler runs for a shard call, the agent that the client called.
+    """
 
     services: Services
     request: web.BaseRequest
@@ -35,6 +39,7 @@ class Call:
     query: Mapping[str, Any]
     holding: Holding | None = None
     read: bytes | None = None
+    origin: str | None = None
 
     @property
     def holder(self) -> str:

@@ -7,22 +7,22 @@ client costs no memory, and one that takes nothing is disconnected.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
 import structlog
-from aiohttp import ClientError, web
+from aiohttp import web
 
 from agent.api.answers import answer_from
 from agent.api.call import Call
 from agent.api.certificates import CertificateAnswer, certificate_answer
 from agent.api.final_lookup import RequestedFinal, read_rows
-from agent.api.http.auth import CALLER
+from agent.api.http.bodies import MSGPACK
 from agent.api.http.connections import send
 from agent.api.http.route import Route
+from agent.api.operations import operation_of, run_in
 from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
 from agent.boards.finals import Certificate
 from agent.boards.score_encoding import ScoreEncoding
@@ -41,6 +41,7 @@ from agent.store.finals import chunk_of
 from agent.store.snapshot import SqliteSnapshot
 
 JSON_LINES = "application/x-ndjson"
+FINAL_ROUTE = "GET", "/v1/boards/{board}/windows/{window}/final"
 TAKE_S = 60.0  # within which a client takes a chunk
 
 _log = structlog.get_logger(__name__)
@@ -61,6 +62,18 @@ class KeysAnswer(msgspec.Struct):
     keys: list[KeyAnswer]
 
 
+class _Chunk(NamedTuple):
+    """What a shard call returns of an export: the header line and one chunk of row lines."""
+
+    header: bytes
+    lines: bytes
+
+
+_chunk = msgspec.msgpack.Decoder(_Chunk).decode
+_header_line = msgspec.json.Decoder(HeaderLine).decode
+_row_lines = msgspec.json.Decoder(RowLine).decode_lines
+
+
 def is_export(call: Call) -> bool:
     """Whether the client asks for JSON lines, by `format` or by Accept."""
     asked = call.query["format"]
@@ -76,44 +89,86 @@ async def export(
 ) -> web.StreamResponse:
     """Send a final from row `offset` on: the header before row 0, the signature after the last."""
     offset, services = call.query["offset"], call.services
-    response = await _begun(call, certificate.members, headers)
-    if call.request.method == "HEAD":
-        return response
-    ring = ring_name(services.config.ring.name)
-    header = line_of(_header(ring, requested, certificate))
-    signer = Signer(services.peers.secrets.current()[0], ring)
-    with whole_or_aborted(call):
-        if offset == 0:
-            await send(response, header + b"\n", TAKE_S)
-        for number in range(offset // CHUNK_ROWS, -(-certificate.members // CHUNK_ROWS)):
-            erased = services.queue.state.erased.closed
-            final = (requested.space, certificate)
-            read = partial(_lines, final=final, number=number, offset=offset, erased=erased)
-            await send(response, await read_rows(call, requested, certificate, read), TAKE_S)
-        await send(response, line_of(signer.end(header, certificate.members)) + b"\n", TAKE_S)
-        await response.write_eof()
-    return response
+    header = line_of(_header(ring_name(services.config.ring.name), requested, certificate))
+
+    async def read_chunk(number: int) -> bytes:
+        erased, final = services.queue.state.erased.closed, (requested.space, certificate)
+        read = partial(_lines, final=final, number=number, offset=offset, erased=erased)
+        return await read_rows(call, requested, certificate, read)
+
+    numbers = _chunk_numbers(offset, certificate.members)
+    if call.origin is not None:
+        chunk = _Chunk(header, await read_chunk(numbers[0]) if numbers else b"")
+        return call.answer(chunk, headers=headers)
+    return await _stream(call, header, (await read_chunk(each) for each in numbers), headers)
 
 
-@contextmanager
-def whole_or_aborted(call: Call) -> Iterator[None]:
-    """Abort the connection of an export that fails: as its head is sent, nothing else tells it."""
-    try:
-        yield
-    except (TallyringError, ClientError, ValueError, TimeoutError, ConnectionError) as error:
-        _log.warning("export_aborted", path=call.request.path, error=words_of(error))
-        if call.request.transport is not None:
-            call.request.transport.abort()
+async def export_of_shard(call: Call, shard: int) -> web.StreamResponse:
+    """Send the export of another shard."""
+    operation = await operation_of(call, FINAL_ROUTE, for_client=True)
+    operation.query["format"], operation.headers["Accept"] = "jsonl", MSGPACK
+    status, headers, body = await run_in(call.services, shard, operation)
+    if not body:  # not modified
+        return web.Response(status=status, headers=headers)
+    first = _chunk(body)
+    return await _stream(
+        call, first.header, _chunks_of(call, shard, first, call.query["offset"]), headers
+    )
 
 
-async def _begun(call: Call, rows: int, headers: Mapping[str, str]) -> web.StreamResponse:
-    """Send the head of an export with so many rows; Malformed if its `offset` is beyond them."""
-    offset = call.query["offset"]
-    if offset > rows:
-        raise Malformed(f"offset: {offset} exceeds the {rows} rows of the final standings")
+def _chunk_numbers(offset: int, rows: int) -> range:
+    return range(offset // CHUNK_ROWS, -(-rows // CHUNK_ROWS))
+
+
+async def _fetch_chunk(call: Call, shard: int, window: str, tag: str, **query: int) -> _Chunk:
+    """One chunk of a shard's export; `final_changed` unless its hash is still `tag`."""
+    operation = await operation_of(call, FINAL_ROUTE, for_client=False)
+    operation.query |= {"format": "jsonl", "limit": None, **query}
+    operation.parts["window"], operation.headers["If-Match"] = window, tag
+    return _chunk((await run_in(call.services, shard, operation)).body)
+
+
+async def _chunks_of(call: Call, shard: int, first: _Chunk, offset: int) -> AsyncIterator[bytes]:
+    """The lines of a shard's export, starting with a chunk that was read at `offset`."""
+    yield first.lines
+    head = _header_line(first.header)
+    fetch = partial(
+        _fetch_chunk,
+        call,
+        shard,
+        head.window,
+        head.hash,
+        generation=head.generation,
+        version=head.version,
+    )
+    for number in _chunk_numbers(offset, head.members)[1:]:
+        yield (await fetch(offset=number * CHUNK_ROWS)).lines
+
+
+async def _stream(
+    call: Call, header: bytes, chunks: AsyncIterator[bytes], headers: Mapping[str, str]
+) -> web.StreamResponse:
+    """Send and sign an export. Once it has begun, a failure can only abort the connection."""
+    offset, head = call.query["offset"], _header_line(header)
+    if offset > head.members:
+        raise Malformed(f"offset: {offset} exceeds the {head.members} rows of the final standings")
     call.hold(call.services.exports, 1)
     response = web.StreamResponse(headers={**headers, "Content-Type": JSON_LINES})
     await response.prepare(call.request)
+    if call.request.method == "HEAD":
+        return response
+    signer = Signer(call.services.peers.secrets.current()[0], head.ring)
+    try:
+        if offset == 0:
+            await send(response, header + b"\n", TAKE_S)
+        async for lines in chunks:
+            await send(response, lines, TAKE_S)
+        await send(response, line_of(signer.end(header, head.members)) + b"\n", TAKE_S)
+        await response.write_eof()
+    except (TallyringError, ValueError, TimeoutError, ConnectionError) as error:
+        _log.warning("export_aborted", path=call.request.path, error=words_of(error))
+        if call.request.transport is not None:
+            call.request.transport.abort()
     return response
 
 
@@ -141,70 +196,56 @@ async def export_merged(
     headers: Mapping[str, str],
 ) -> web.StreamResponse:
     """Send the final over those of all shards, as `export`; None for a shard without."""
-    offset, services = call.query["offset"], call.services
-    response = await _begun(call, certificate.members, headers)
-    if call.request.method == "HEAD":
-        return response
-    ring = ring_name(services.config.ring.name)
-    path = f"{call.request.raw_path.partition('?')[0]}?format=jsonl"
-    if call.query["generation"] is not None:
-        path += f"&generation={call.query['generation']}"
-    with whole_or_aborted(call):
-        async with AsyncExitStack() as stack:
-            lines: dict[int, AsyncIterator[bytes]] = {}
-            for shard, part in enumerate(parts):
-                if part is not None:
-                    asked = f"{path}&version={part.version}"
-                    opened = services.shards.open(
-                        shard, "GET", asked, headers={CALLER: "export"}, within_s=None
-                    )
-                    lines[shard] = aiter((await stack.enter_async_context(opened)).content)
-            heads = [
-                msgspec.json.decode(await anext(each), type=HeaderLine) for each in lines.values()
-            ]
-            header = line_of(
-                msgspec.structs.replace(
-                    heads[0],
-                    hash=certificate.hash,
-                    version=certificate.version,
-                    members=certificate.members,
-                    certificate=answer_from(CertificateLine, certificate),
-                    shards=[None if part is None else part.hash for part in parts],
-                )
-            )
-            if offset == 0:
-                await send(response, header + b"\n", TAKE_S)
-            waiting: list[bytes] = []
-            async for row in _merged_rows(lines, order):
-                if row.row >= offset:
-                    waiting.append(line_of(row) + b"\n")
-                if len(waiting) == CHUNK_ROWS:
-                    await send(response, b"".join(waiting), TAKE_S)
-                    waiting.clear()
-            signer = Signer(services.peers.secrets.current()[0], ring)
-            waiting.append(line_of(signer.end(header, certificate.members)) + b"\n")
-            await send(response, b"".join(waiting), TAKE_S)
-            await response.write_eof()
-    return response
+    firsts = {
+        shard: await _fetch_chunk(
+            call, shard, call.path("window"), part.hash, version=part.version, offset=0
+        )
+        for shard, part in enumerate(parts)
+        if part is not None
+    }
+    header = msgspec.structs.replace(
+        _header_line(firsts[min(firsts)].header),
+        hash=certificate.hash,
+        version=certificate.version,
+        members=certificate.members,
+        certificate=answer_from(CertificateLine, certificate),
+        shards=[None if part is None else part.hash for part in parts],
+    )
+
+    async def rows_of(shard: int) -> AsyncIterator[RowLine]:
+        async for lines in _chunks_of(call, shard, firsts[shard], 0):
+            for row in _row_lines(lines):
+                yield row
+
+    async def chunks() -> AsyncIterator[bytes]:
+        lines: list[bytes] = []
+        async for row in _merged_rows({shard: rows_of(shard) for shard in firsts}, order):
+            if row.row >= call.query["offset"]:
+                lines.append(line_of(row) + b"\n")
+            if len(lines) == CHUNK_ROWS:
+                yield b"".join(lines)
+                lines.clear()
+        yield b"".join(lines)
+
+    return await _stream(call, line_of(header), chunks(), headers)
 
 
 async def _merged_rows(
-    lines: Mapping[int, AsyncIterator[bytes]], order: RowOrder
+    rows: Mapping[int, AsyncIterator[RowLine]], order: RowOrder
 ) -> AsyncIterator[RowLine]:
     """The rows of all shards in the board's order, with their ranks there."""
     heads: dict[int, RowLine] = {}
 
     async def move(shard: int) -> None:
-        line = await anext(lines[shard])
         heads.pop(shard, None)
-        if not line.startswith(b'{"rows"'):  # the end of this shard's own export
-            heads[shard] = msgspec.json.decode(line, type=RowLine)
+        if (row := await anext(rows[shard], None)) is not None:
+            heads[shard] = row
 
     def place(shard: int) -> tuple[int, int, str]:
         row = heads[shard]
         return order.place(row.score, row.reached_ms, row.member)
 
-    for shard in lines:
+    for shard in rows:
         await move(shard)
     best, before, number = min if order.encoding.low else max, None, 0
     while heads:

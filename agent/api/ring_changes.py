@@ -9,7 +9,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.api.call import Call
-from agent.api.http.auth import ASKED_AGENT, CALLER
 from agent.api.http.route import Route
 from agent.api.queries import SHARD
 from agent.api.ring import stamps_of_agents, unconfirmed
@@ -111,14 +110,14 @@ async def leave(call: Call) -> AgentChangeAnswer:
     """
     services = call.services
     request = await call.decode(LeaveRequest, optional=True)
-    if call.query["shard"] is not None and CALLER in call.request.headers:
+    if call.query["shard"] is not None and call.origin is not None:
         # Another agent of the region may serve that shard as well, and would leave instead.
         raise Malformed(
             f"shard: {services.shards.own} is not served by the process that received the request",
             hint="send the request directly to that shard, at the base port plus the shard number",
         )
     me = services.queue.state.ring.agent(services.queue.state.agent)
-    asked = call.request.headers.get(ASKED_AGENT, me.name)
+    asked = call.origin or me.name
     if asked != me.name:  # it was not reached in this shard, or does not serve it; this one stays
         if asked in services.queue.state.ring.names():
             raise Unavailable(

@@ -77,7 +77,7 @@ class Cursor(NamedTuple):
 
 
 class Query(NamedTuple):
-    """One read of a window; shards exchange it in this form. By `what`:
+    """One read of a window. By `what`:
 
     page: `many` rows from the offset `one`.
     before, after: `many` rows next to the composite `one` and the member `other`.
@@ -89,9 +89,6 @@ class Query(NamedTuple):
     one: bytes | int
     other: bytes
     many: int
-
-
-SIZE = Query("page", 0, b"", 0)
 
 
 class Ranks:
@@ -130,7 +127,7 @@ class Ranks:
     async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
         """Several members without neighbors."""
         queries = [Query("rank", member.encode(), b"", 0) for member in members]
-        return await self._views(placed, queries, self.sets.shards)
+        return await self._views(placed, queries)
 
     async def among(self, placed: BoardWindow, members: Sequence[bytes]) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
@@ -161,9 +158,10 @@ class Ranks:
         counts = (sum(part[1] for part in parts) for parts in reading.results)
         return [View((), reading.total, reading.lsn, reading.as_of, count) for count in counts]
 
-    async def local_views(self, placed: BoardWindow, queries: Sequence[Query]) -> list[View]:
-        """Run queries on this shard's set alone."""
-        return await self._views(placed, queries, [self.sets.own])
+    async def local_size(self, placed: BoardWindow) -> View:
+        """A view without entries of this shard's set alone."""
+        reading = await self.sets.read(placed, (), [self.sets.own])
+        return View((), reading.total, reading.lsn, reading.as_of)
 
     def require_newest(self) -> None:
         """See `SortedSets.require_newest`."""
@@ -174,13 +172,11 @@ class Ranks:
         return self._coalescer.ask((id(placed.board), placed.window), (placed, query))
 
     async def _answer(self, _: object, requests: Sequence[tuple[BoardWindow, Query]]) -> list[View]:
-        return await self._views(requests[0][0], [query for _, query in requests], self.sets.shards)
+        return await self._views(requests[0][0], [query for _, query in requests])
 
-    async def _views(
-        self, placed: BoardWindow, queries: Sequence[Query], shards: Sequence[int]
-    ) -> list[View]:
+    async def _views(self, placed: BoardWindow, queries: Sequence[Query]) -> list[View]:
         """Run the distinct queries in batches that do not block Redis for long."""
-        views: dict[Query, View] = {}
+        views, shards = dict[Query, View](), self.sets.shards
         batch, batch_rows = dict[Query, Step](), 0
         for query in dict.fromkeys(queries):
             step = _step(query, placed.encoding, shards)
@@ -232,7 +228,7 @@ class Ranks:
 def _step(query: Query, encoding: ScoreEncoding, shards: Sequence[int]) -> Step:
     what, one, other, many = query
     if isinstance(one, bytes):
-        home = shards[shard_of(one, len(shards))]
+        home = shard_of(one, len(shards))
         return Step("around" if what == "member" else what, home, one, many, many)
     if what == "page":
         # With several shards, any one of them may hold all rows up to the end of the page.

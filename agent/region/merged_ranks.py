@@ -17,7 +17,7 @@ from agent.ranks.histogram import (
     sample_positions,
 )
 from agent.ranks.keys import least_as_of
-from agent.ranks.reads import QUERIES_MAX, SIZE, Query, Ranked, Ranks, View
+from agent.ranks.reads import QUERIES_MAX, Query, Ranked, Ranks, View
 from agent.ranks.sorted_sets import ShardSet, Step
 from agent.region.shard_client import ShardCall, Shards
 
@@ -25,18 +25,8 @@ OFFSET_MAX = 10_000  # of a page: each shard gives all members up to there
 HISTOGRAMS_MAX, HISTOGRAM_S = 100, 4.0  # windows, and how long theirs are used
 
 
-class ShardQueries(NamedTuple):
-    """Questions about a window, by its id and its board's generation and version."""
-
-    board: str
-    generation: int
-    version: int
-    window: str
-    queries: list[Query]
-
-
 class ShardMembers(NamedTuple):
-    """Members of a window, as `ShardQueries`."""
+    """Members of a window, which is named by its ID and its board's generation and version."""
 
     board: str
     generation: int
@@ -45,10 +35,7 @@ class ShardMembers(NamedTuple):
     members: list[bytes]
 
 
-SHARD_VIEWS: ShardCall[ShardQueries, list[View]]
-SHARD_VIEWS = ShardCall("views", ShardQueries, list[View], is_read=True)
-SHARD_AMONG: ShardCall[ShardMembers, View]
-SHARD_AMONG = ShardCall("among", ShardMembers, View, is_read=True)
+SHARD_SIZE: ShardCall[ShardMembers, View] = ShardCall("size", ShardMembers, View, is_read=True)
 
 
 def about(placed: BoardWindow) -> tuple[str, int, int, str]:
@@ -118,5 +105,5 @@ class MergedRanks(Ranks):
         return [sampled] * len(requests)
 
     async def _ask_owner(self, placed: BoardWindow, shard: int) -> ShardSet:
-        (view,) = await SHARD_VIEWS.ask(self._shards, shard, ShardQueries(*about(placed), [SIZE]))
+        view = await SHARD_SIZE.ask(self._shards, shard, ShardMembers(*about(placed), []))
         return ShardSet(view.total, view.lsn, view.as_of, placed.encoding)

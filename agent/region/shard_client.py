@@ -1,15 +1,10 @@
-"""Client of the region's other shards: one request at a time carries all calls that wait.
-
-Each shard answers a call from its own data (`ShardCall`), or a client's request that was sent to
-the wrong one (`Shards.send`).
-"""
+"""Typed calls to the region's other shards. One request carries all calls that wait together."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
-from typing import Any, Generic, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Any, Generic, TypeVar
 
 import aiohttp
 import msgspec
@@ -33,7 +28,8 @@ from agent.ranks.coalesce import Coalescer
 from agent.shards import name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
-PATH = "/v1/shard/"
+VERSION = "2."  # prefixes call names; increase it when the types of a call change
+PATH = f"/v1/shard/{VERSION}"
 SHARD = "Shard"  # the authorization scheme between shards
 TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for
 WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
@@ -64,6 +60,7 @@ class Failure(msgspec.Struct, array_like=True):
     hint: str
     errors: tuple[EntryError, ...]
     retry_after_s: int | None
+    total: int | None
 
     @classmethod
     def of(cls, error: Refused | Indefinite) -> Failure:
@@ -78,6 +75,7 @@ class Failure(msgspec.Struct, array_like=True):
             error.hint,
             getattr(error, "errors", ()),
             getattr(error, "retry_after_s", None),
+            getattr(error, "total", None),
         )
 
     def error(self) -> TallyringError:
@@ -87,19 +85,12 @@ class Failure(msgspec.Struct, array_like=True):
             kind = _REFUSED.get(self.status, Refused)
             error = kind(self.code, self.text, field=self.field, hint=self.hint)
             error.errors, error.retry_after_s = self.errors, self.retry_after_s
+            error.total = self.total
         else:
             error = _INDEFINITE.get(self.status, Indefinite)(self.text, hint=self.hint)
             error.code, error.errors = self.code, self.errors
         error.status, error.title = self.status, self.title
         return error  # type: ignore[no-any-return]
-
-
-class Reply(NamedTuple):
-    """An HTTP answer of another shard."""
-
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
 
 
 CALLS: dict[str, ShardCall[Any, Any]] = {}
@@ -186,7 +177,7 @@ class Shards:
 
         Args:
             waits: for more than that shard's own work: no other call is to wait with it.
-            local: as for `open`.
+            local: never use another machine's copy of the shard.
 
         Raises:
             Refused, Indefinite: as the shard says, or where it can't be reached.
@@ -228,58 +219,30 @@ class Shards:
         self, shard: int, name: str, requests: Sequence[bytes], *, local: bool = False
     ) -> list[Answered]:
         body = _encode([msgspec.Raw(request) for request in requests])
-        async with self.open(shard, "POST", PATH + name, body, local=local) as reply:
-            results = await reply.read()
-        why = f"shard {shard} returned HTTP status {reply.status}"
-        if reply.status == 500:  # one of the calls failed; others may have been counted
+        status, results = await self._post(shard, PATH + name, body, local=local)
+        if status == 404:
+            raise version_mismatch(shard)
+        why = f"shard {shard} returned HTTP status {status}"
+        if status == 500:  # one of the calls failed; others may have been counted
             raise Indefinite(why)
-        if reply.status != 200:
+        if status != 200:
             raise Unavailable("busy", why)
         return _answers.decode(results)
 
-    async def send(
-        self,
-        shard: int,
-        method: str,
-        path: str,
-        body: bytes = b"",
-        headers: Mapping[str, str] | None = None,
-    ) -> Reply:
-        """Send an HTTP request to another shard, and read its answer; raises as `open`."""
-        async with self.open(shard, method, path, body, headers) as response:
-            return Reply(response.status, response.headers, await response.read())
-
-    @asynccontextmanager
-    async def open(
-        self,
-        shard: int,
-        method: str,
-        path: str,
-        body: bytes = b"",
-        headers: Mapping[str, str] | None = None,
-        *,
-        within_s: float | None = TIMEOUT_S,
-        local: bool = False,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send an HTTP request to a shard, on whichever machine it runs.
-
-        Args:
-            path: with the query, percent-encoded.
-            within_s: how long the whole answer may take; None for a long one, which only has to go
-                on.
-            local: never use another machine's copy of the shard.
+    async def _post(self, shard: int, path: str, body: bytes, *, local: bool) -> tuple[int, bytes]:
+        """Send a request to a shard, on whichever machine it runs; returns status and body.
 
         Raises:
-            Unavailable: it can't be reached: nothing was sent.
-            Indefinite: it did not answer.
+            Unavailable: it is unreachable, so nothing was sent.
+            Indefinite: it did not respond.
         """
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
-        timeout = aiohttp.ClientTimeout(within_s, connect=self.read_s, sock_read=TIMEOUT_S)
+        timeout = aiohttp.ClientTimeout(TIMEOUT_S, connect=self.read_s)
         ring = name_of_shard(self._ring, shard, self.count)
         token = shard_token(self._secrets()[0], self._region, ring)
-        signed = {"Authorization": f"{SHARD} {token}", **(headers or {})}
+        signed = {"Authorization": f"{SHARD} {token}"}
         mine = self._mine(shard)
         urls = [mine]  # first, as it may be back; a closed port on this machine refuses at once
         if shard != self.own and not local:
@@ -288,10 +251,9 @@ class Shards:
         for url in dict.fromkeys(urls):
             at = url_of(self._here, shard - self.own) if url == mine else url
             try:
-                async with self._session.request(
-                    method,
+                async with self._session.post(
                     URL(at + path, encoded=True),
-                    data=body or None,
+                    data=body,
                     headers=signed,
                     allow_redirects=False,
                     timeout=timeout,
@@ -303,8 +265,7 @@ class Shards:
                         tls_error = f": {url} requires TLS; use https:// in ring.machines"
                         continue
                     self._reached[shard] = url
-                    yield response
-                    return
+                    return response.status, await response.read()
             except aiohttp.ClientSSLError as error:
                 tls_error = f": {url}: {why_unreachable(error, url)}"
             except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
@@ -316,6 +277,16 @@ class Shards:
             f"shard {shard} of this region is unreachable{tls_error}",
             hint="retry shortly; GET /v1/ring lists the address of each shard",
         )
+
+
+def version_mismatch(shard: int | None = None) -> Unavailable:
+    """The error for a call between shards of incompatible versions. Nothing was done."""
+    name = "another shard" if shard is None else f"shard {shard}"
+    return Unavailable(
+        "busy",
+        f"{name} of this region runs an incompatible version of Tallyring",
+        hint="upgrade all machines of the region, then retry",
+    )
 
 
 def _parts(requests: Sequence[bytes]) -> Iterator[list[bytes]]:

@@ -10,10 +10,10 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import NotFound, Unavailable
 from agent.ranks.reads import View
-from agent.region.merged_ranks import SHARD_AMONG, SHARD_VIEWS, ShardMembers, ShardQueries
+from agent.region.merged_ranks import SHARD_SIZE, ShardMembers
 from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
 from agent.region.region import Region
-from agent.region.shard_client import CALLS
+from agent.region.shard_client import CALLS, VERSION
 from agent.region.standings import SHARD_STANDINGS
 
 _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -21,7 +21,7 @@ _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 async def dispatch(region: Region, name: str, body: bytes) -> bytes:
     """Run a batch of calls of one kind and encode their results."""
-    kind = CALLS.get(name)
+    kind = CALLS.get(name.removeprefix(VERSION)) if name.startswith(VERSION) else None
     if kind is None:
         raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
     results = await asyncio.gather(*(kind.answer(region, each) for each in _requests.decode(body)))
@@ -34,16 +34,10 @@ async def _policy(region: Region, asked: PolicyAsked) -> PolicyRows:
     return await region.policy.answer(asked)
 
 
-@SHARD_VIEWS
-async def _views(region: Region, request: ShardQueries) -> list[View]:
-    """Rank reads of this shard alone."""
-    return await region.ranks.local_views(_placed(region, request), request.queries)
-
-
-@SHARD_AMONG
-async def _among(region: Region, request: ShardMembers) -> View:
-    """Members of this shard, ranked among themselves. Only older agents call this."""
-    return await region.ranks.among(_placed(region, request), request.members)
+@SHARD_SIZE
+async def _size(region: Region, request: ShardMembers) -> View:
+    """The size of this shard's sorted set, and what it includes."""
+    return await region.ranks.local_size(_placed(region, request))
 
 
 @SHARD_STANDINGS
@@ -52,7 +46,7 @@ async def _standings(region: Region, request: ShardMembers) -> list[Standing | N
     return await region.standings.here(_placed(region, request), request.members)
 
 
-def _placed(region: Region, request: ShardQueries | ShardMembers) -> BoardWindow:
+def _placed(region: Region, request: ShardMembers) -> BoardWindow:
     """The window, if this shard knows its board in the same form; else `rebuilding`."""
     board = region.queue.state.catalog.find(request.board)
     if (

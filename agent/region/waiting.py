@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
-from agent.ranks.reads import SIZE
 from agent.region.consistency import Position, parse_position
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
@@ -97,7 +96,7 @@ async def _shown(region: Region, awaited: Awaited) -> bool:
             raise _late(region, position)
         region.ranks.require_newest()
         try:
-            await region.ranks.local_views(placed, [SIZE])
+            await region.ranks.local_size(placed)
         except Unavailable as error:
             if error.code != "rebuilding":
                 raise

@@ -99,28 +99,6 @@ async def test_however_many_calls_wait_another_one_is_answered() -> None:
         over.set()
 
 
-async def test_a_long_answer_is_read_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shard_client, "TIMEOUT_S", 0.5)
-    now_s, sent = asyncio.get_running_loop().time, 0
-
-    async def answer(request: web.Request) -> web.StreamResponse:
-        """Send bytes for longer than a request may take."""
-        nonlocal sent
-        response, began_s = web.StreamResponse(), now_s()
-        await response.prepare(request)
-        while now_s() < began_s + 1.0:
-            await response.write(b"x" * 1_000)
-            sent += 1_000
-        return response
-
-    async with (
-        other_shard(answer) as shards,
-        shards.open(1, "GET", "/export", within_s=None) as response,
-    ):
-        read = len(await response.read())
-    assert read == sent > 0
-
-
 async def test_calls_that_waited_behind_a_hanging_one_are_refused_unsent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -149,3 +127,12 @@ async def test_calls_that_waited_behind_a_hanging_one_are_refused_unsent(
     assert isinstance(first.result(), Indefinite)
     assert [type(other.result()) for other in others] == [Unavailable] * 2
     assert received == [["first"]]
+
+
+async def test_a_shard_of_another_version_gives_a_retryable_error():
+    async def unknown_call(_):
+        return web.Response(status=404)
+
+    async with other_shard(unknown_call) as shards:
+        with pytest.raises(Unavailable, match="version"):
+            await shards.ask(1, "echo", msgspec.msgpack.encode("write"))

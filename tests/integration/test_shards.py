@@ -20,9 +20,9 @@ import pytest_asyncio
 from redis.asyncio import Redis
 from tallyring.errors import Unavailable, refusal
 
-from agent.api.http.auth import CALLER, SHARD
 from agent.config import load
 from agent.gossip.ring_secret import shard_token
+from agent.region.shard_client import PATH, SHARD
 from agent.shards import shard_of
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
@@ -328,10 +328,13 @@ async def test_a_request_for_another_shard_is_refused(
     asked = {}
     for shard, where in ((0, "eu"), (1, "eu"), (0, "us")):
         token = shard_token(secret, where, name.format(shard))
-        headers = {"Authorization": f"{SHARD} {token}", CALLER: "somebody"}
-        async with session.get(f"{region.url}/v1/boards", headers=headers) as response:
+        headers = {"Authorization": f"{SHARD} {token}"}
+        url, no_calls = f"{region.url}{PATH}size", msgspec.msgpack.encode([])
+        async with session.post(url, data=no_calls, headers=headers) as response:
             asked[where, shard] = response.status
     assert asked == {("eu", 0): 200, ("eu", 1): 401, ("us", 0): 401}
+    async with session.get(f"{region.url}/v1/boards", headers=headers) as forwarded_by_older_shard:
+        assert (await forwarded_by_older_shard.json(content_type=None))["code"] == "busy"
 
 
 async def test_a_second_start_ends_at_once_and_leaves_the_ranks_alone(region: LocalAgent) -> None:

@@ -15,7 +15,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Literal
-from urllib.parse import unquote, urlsplit
+from urllib.parse import urlsplit
 
 import msgspec
 import structlog
@@ -23,15 +23,12 @@ from aiohttp import web
 
 from agent.errors import ConfigError, Forbidden, Unauthorized
 from agent.gossip.ring_secret import shard_token
-from agent.region.shard_client import SHARD
+from agent.region.shard_client import SHARD, version_mismatch
 from agent.text_files import TextFileError, parse_toml, read_text
 
 Scope = Literal["read", "write", "admin"]
 CHECK_AGAIN_S = 1.0
 _BEARER = "bearer "
-CALLER = "Tallyring-Caller"  # for whom a shard sends a request
-CALLERS_BOARDS = "Tallyring-Boards"  # the boards that the caller's token is for
-ASKED_AGENT = "Tallyring-Agent"  # the agent that the client has asked
 _log = structlog.get_logger(__name__)
 
 
@@ -124,10 +121,8 @@ class Auth:
             Forbidden: not from this machine, by a foreign page, or without the scope.
         """
         headers = request.headers
-        if CALLER in headers:
-            self.check_shard(request)  # which has checked the caller's scope
-            boards = unquote(headers.get(CALLERS_BOARDS, "*"))
-            return Token(unquote(headers[CALLER]), NO_TOKEN, ALL_SCOPES, boards)
+        if headers.get("Authorization", "").startswith(f"{SHARD} "):
+            raise version_mismatch()  # only older shards forward requests to public routes
         if self._path is None:
             host, origin = headers.get("Host", ""), headers.get("Origin")
             refusal = _refusal(request.remote or "", host, origin)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from inspect import getdoc
 from typing import Any, Literal, TypeAlias, get_type_hints
 from urllib.parse import parse_qsl
@@ -55,6 +56,9 @@ Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Takes the request as an `agent.api.call.Call`; returns the answer, or a whole response."""
 Boards: TypeAlias = Literal["all", "counters", "any"]
 
+DECLARED: dict[tuple[str, str], Route] = {}
+"""All routes that have a handler, by `Route.key`."""
+
 
 @dataclass(slots=True, eq=False)
 class Route:
@@ -103,10 +107,21 @@ class Route:
     def __call__(self, handler: Handler) -> Route:
         """Serve the route with this handler."""
         self.handler = handler
+        DECLARED[self.key] = self
         returned = get_type_hints(handler)["return"]
         if not issubclass(returned, web.StreamResponse):
             self.answer = returned
         return self
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The method and the path template."""
+        return self.method, self.path
+
+    @property
+    def changes_policy(self) -> bool:
+        """Whether the other shards have to copy what the handler changes."""
+        return self.shard == "policy" and self.method != "GET"
 
     @property
     def summary(self) -> str:
@@ -141,7 +156,8 @@ class Route:
         """The parameters of a request without a query."""
         return {query.name: query.default for query in self.query}
 
-    def parse_query(self, text: str) -> dict[str, QueryValue]:
+    @lru_cache(256)  # noqa: B019 -- routes live as long as the process
+    def parse_query(self, text: str) -> Mapping[str, QueryValue]:
         """Parse a query; unknown and repeated parameters are Malformed."""
         known = {query.name: query for query in self.query}
         values = self.defaults()
