@@ -24,8 +24,8 @@ from agent.api.queries import AFTER, LIMIT, MAX_LAG, OFFSET, RANK_CODES, WINDOW
 from agent.api.services import Services
 from agent.api.waiting import placed_after
 from agent.boards.catalog import BoardWindow
-from agent.boards.rules.base import ScoringRule, Standing
-from agent.boards.score_format import INTEGERS
+from agent.boards.definition import Definition
+from agent.boards.rules.base import Standing
 from agent.crdt import body
 from agent.crdt.total import NEVER_MS
 from agent.entry import Score, name_bytes, rfc3339
@@ -203,7 +203,8 @@ async def show_member(call: Call) -> MemberAnswer:
         exact=exact,
         details=query["details"],
     )
-    Freshness(answer.as_of, answer.max_lag_ms).require(query["max_lag_ms"])
+    if query["max_lag_ms"] is not None:
+        Freshness(answer.as_of, answer.max_lag_ms).require(query["max_lag_ms"])
     return answer
 
 
@@ -229,9 +230,8 @@ async def member_answer(
         error.previous = before
         raise error
     around = await completed(services, placed, view.entries, details=details)
-    own = around[view.entries.index(view.member)]
-    others = [entry for entry in around if entry is not own]
-    answer = _answer(placed, own, view.total, others, services.freshness.shown(view.as_of))
+    own = around.pop(view.entries.index(view.member))
+    answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact
     answer.previous = before
     return answer
@@ -258,10 +258,13 @@ def _answer(
     placed: BoardWindow, own: RankedEntry, total: int, others: list[RankedEntry], fresh: Freshness
 ) -> MemberAnswer:
     return MemberAnswer(
-        **about(placed, fresh),
+        board=placed.board.name,
+        window=placed.window.id,
+        as_of=fresh.as_of,
+        max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=not placed.board.scoring.estimated,
+        exact=not placed.definition.rule_type.estimated,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
@@ -331,19 +334,19 @@ async def completed(
     """Add exact times and data from SQLite to entries from Redis."""
     if not shown:
         return []
-    rule = placed.board.scoring
+    definition = placed.definition
     standings: Sequence[Standing | None] = [None] * len(shown)
     if not placed.computed and (details or any(row.clamped for row in shown)):
         standings = await services.standings.of(placed, shown)
-    return [_entry(ranked, own, rule) for ranked, own in zip(shown, standings, strict=True)]
+    return [_entry(ranked, own, definition) for ranked, own in zip(shown, standings, strict=True)]
 
 
-def _entry(ranked: Ranked, own: Standing | None, rule: ScoringRule) -> RankedEntry:
+def _entry(ranked: Ranked, own: Standing | None, definition: Definition) -> RankedEntry:
     score, reached_ms, data = ranked.score, ranked.reached_ms, None
     if own is not None and (own.score == score or ranked.clamped):
         score, data = own.score, body.unpack(own.data)
         reached_ms = None if own.reached_ms == NEVER_MS else own.reached_ms
     reached_at = None if reached_ms is None else rfc3339(reached_ms)
-    short = rounded(score) if rule.rounded else UNSET
-    shown = score if rule.format is INTEGERS else rule.format.show(score)
+    short = rounded(score) if definition.rule_type.rounded else UNSET
+    shown = definition.score_format.show(score)
     return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short)

@@ -88,7 +88,7 @@ class FreshnessCache:
     def shown(self, as_of: Mapping[str, int | None]) -> Freshness:
         """The freshness of an answer that was read from Redis."""
         now_ms = self._now_ms()
-        if self._shown_for[0] != now_ms or self._shown_for[1] is not as_of:
+        if self._shown_for[0] != now_ms or self._shown_for[1] != as_of:
             self._shown = freshness_of(as_of, now_ms)
             self._shown_for = (now_ms, as_of)
         return self._shown
