@@ -132,7 +132,8 @@ async def _page_at(call: Call, placed: BoardWindow) -> web.Response:
     if top:
         # Where another agent of the region projects, the lsn is one of its log.
         followed = view.lsn >= since or not services.projector.follows
-        return services.top.answer(key, state, now_ms, page, view.as_of, request, keep=followed)
+        keep = followed and services.config.api.cache_top_pages
+        return services.top.answer(key, state, now_ms, page, view.as_of, request, keep=keep)
     return _tagged(call, page)
 
 
