@@ -10,24 +10,25 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from math import inf
 from pathlib import Path
 from statistics import fmean
 
 from agent.store.lock import DATABASE
+from agent.store.manual_clock import ManualClock
 from bench import game, requests
 from bench.figures import Aim, Figure
 from bench.game import BATCH, MIB, Monitor, call, match_results, metric
 from bench.load import Clients, Driven
-from bench.requests import FastClock
 from bench.world import Scale
 from cluster.local_ring.agent import LocalAgent
 
 HOUR = {"name": "hour", "grace": "30m", "keep": "1s", "certify": False}
 DEFINITION = {**game.DEFINITION, "windows": [game.SEASON, {"name": "week"}, HOUR]}
 START_MS = 1_894_003_200_000  # a Monday morning, so the week does not end during the run
-CLOCK_LEAD_MS = 20 * 60_000  # of the agent's clock over the entries, in case setting it is delayed
+STEP_MS_MAX = 15 * 60_000  # so that no key expires while its request is in flight
 RETENTION_S = 3_600
 PERIOD = 12  # one retention period, in multiples of `Scale.seconds`
 WARM_UP_PERIODS, PERIODS = 2, 3
@@ -42,21 +43,26 @@ class _Run:
     agent: LocalAgent
     clients: Clients
     players: int
-    clock: FastClock
+    speed: float
     seeds: count[int] = field(default_factory=count)
     live_keys: list[float] = field(default_factory=list)
 
     async def tick(self) -> None:
         """Advance the agent's clock and sample its live keys, until cancelled."""
+        began, now_ms = time.monotonic(), START_MS
         while True:
-            now_ms = self.clock.now_ms() + CLOCK_LEAD_MS
+            due_ms = START_MS + int((time.monotonic() - began) * self.speed * 1000)
+            now_ms = min(due_ms, now_ms + STEP_MS_MAX)
             await call(f"{self.agent.url}/v1/clock", "POST", {"now": now_ms})
+            # A write makes the clock wait for the requests that are already queued.
+            await call(f"{self.agent.url}/v1/counters/ticks", "POST", {"by": 1})
             self.live_keys.append(await metric(self.agent, "tallyring_facts"))
             await asyncio.sleep(0.5)
 
     async def drive(self, seconds: float, size: int = BATCH, per_s: float = inf) -> Driven:
         """Send at most `per_s` requests per second."""
-        load = match_results(self.players, next(self.seeds), size, clock=self.clock)
+        clock = partial(_clock_ms, self.agent.data_dir)
+        load = match_results(self.players, next(self.seeds), size, clock=clock)
         return await self.clients.drive(replace(load, per_s=per_s).at(self.agent.port, seconds))
 
     async def until(self, name: str, finished: Callable[[], Awaitable[bool]]) -> Figure:
@@ -71,15 +77,19 @@ class _Run:
         return Figure(name, "s", (seconds,), Aim(MAINTENANCE_S_MAX, at_least=False), note=note)
 
 
+def _clock_ms(data_dir: Path) -> int:
+    return ManualClock.open(data_dir, START_MS).now_ms()
+
+
 async def _start(stack: AsyncExitStack, folder: Path, scale: Scale, period_s: float) -> _Run:
     clients = stack.enter_context(Clients(2))
     settings = {"agent": {"clock": "manual"}}
     ring = await game.start_ring(stack, folder, ("bench",), DEFINITION, settings)
-    await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS + CLOCK_LEAD_MS})
+    await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS})
     await game.populate(ring, "bench", scale.population, 0, START_MS)
-    clock = FastClock(START_MS, time.time(), RETENTION_S / period_s)
-    run = _Run(ring["bench"], clients, scale.population, clock)
-    stack.callback(asyncio.create_task(run.tick()).cancel)
+    run = _Run(ring["bench"], clients, scale.population, RETENTION_S / period_s)
+    ticking = asyncio.create_task(run.tick())
+    stack.callback(lambda: ticking.cancel() or ticking.result())  # raises if the clock stopped
     return run
 
 
@@ -93,7 +103,7 @@ async def expiry(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         await run.drive(WARM_UP_PERIODS * period_s)
         rates, keys, sizes = [], [], []
         for _ in range(PERIODS):
-            run.live_keys.clear()
+            del run.live_keys[:-1]
             rates.append((await run.drive(period_s)).per_s * BATCH)
             keys.append(fmean(run.live_keys))
             sizes.append((run.agent.data_dir / DATABASE).stat().st_size / MIB)

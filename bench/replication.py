@@ -9,13 +9,13 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from bench import game
 from bench.figures import Aim, Figure
 from bench.game import BATCH, drain, match_results
 from bench.load import Clients
-from bench.requests import FastClock
 from bench.usage import usage_of
 from bench.world import Scale
 from cluster.local_ring.rank_servers import start_server
@@ -69,7 +69,7 @@ async def regions(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients(len(REGIONS)))
         agents = [*(await game.start_ring(stack, folder, REGIONS)).agents.values()]
-        stopped = FastClock(time.time_ns() // 1_000_000, speed=0)  # a retry repeats its `at`
+        stopped = partial(int, time.time() * 1000)  # a retry repeats its `at`
         loads = [
             match_results(
                 scale.population, seed, clock=stopped, retries=(seed + 1) % len(agents)

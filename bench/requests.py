@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Any, NamedTuple
 
@@ -93,22 +93,15 @@ def keyed_batches(
     return made
 
 
-class FastClock(NamedTuple):
-    """Event time that passed `start_ms` at the Unix time `began_s`; by default the real time."""
-
-    start_ms: int = 0
-    began_s: float = 0.0
-    speed: float = 1.0
-
-    def now_ms(self) -> int:
-        """Return the current event time."""
-        return self.start_ms + int((time.time() - self.began_s) * self.speed * 1000)
+def _real_time_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 class Results(NamedTuple):
     """Keyed match results of random members, `size` per request; each seed has its own keys.
 
     shard: only members of this shard of two.
+    clock: returns the results' `at`; it must be picklable.
     retries: another seed. Each request ends with the first result of that seed's request.
     """
 
@@ -117,7 +110,7 @@ class Results(NamedTuple):
     population: int
     seed: int
     shard: int | None = None
-    clock: FastClock = FastClock()
+    clock: Callable[[], int] = _real_time_ms
     retries: int | None = None
 
     def requests(self) -> Iterator[bytes]:
@@ -128,7 +121,7 @@ class Results(NamedTuple):
         own, other = Random(self.seed), Random(self.retries)
 
         def request() -> bytes:
-            keys, at_ms = array("Q", own.randbytes(8 * self.size)), self.clock.now_ms()
+            keys, at_ms = array("Q", own.randbytes(8 * self.size)), self.clock()
             if self.retries is not None:
                 keys[-1] = array("Q", other.randbytes(8 * self.size))[0]
             entries = [_RESULT % (numbers[k % len(numbers)], k % 97, k, at_ms) for k in keys]

@@ -78,8 +78,9 @@ async def test_the_client_counts_answers_and_ends_at_an_error(status: str) -> No
 
 def test_a_region_retries_exactly_one_result_of_another_per_batch():
     def batches(seed, retries):
-        clock = requests.FastClock(5, speed=0)
-        stream = requests.Results("b", 100, 1_000, seed, clock=clock, retries=retries).requests()
+        stream = requests.Results(
+            "b", 100, 1_000, seed, clock=lambda: 5, retries=retries
+        ).requests()
         return [json.loads(next(stream).partition(b"\r\n\r\n")[2])["entries"] for _ in range(3)]
 
     for own, other in zip(batches(0, 1), batches(1, 2), strict=True):
