@@ -43,6 +43,7 @@ from agent.store.schema import APPLICATION_ID, ELSEWHERE, damage, open_reader, o
 from agent.store.tables import Tables
 
 UNREADABLE = "its data cannot be imported"
+REPLAY_CACHE_KIB = 32 * 1024
 COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can be cancelled
 
 
@@ -216,6 +217,7 @@ def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
 
     Returns why acknowledged writes may be missing from the copy; empty if none are.
     """
+    copy.execute(f"PRAGMA cache_size = -{REPLAY_CACHE_KIB}")
     has_state = copy.execute("SELECT 1 FROM state").fetchone()
     return replay(copy, journal) if has_state else ""
 

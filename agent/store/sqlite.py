@@ -38,7 +38,7 @@ from agent.store.archive import Progress
 from agent.store.finals import keep_or_discard
 from agent.store.flush import SWEEP_ROWS, Merged, end_journal, flush, recover, write
 from agent.store.identity import Identity, Life
-from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused
+from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
 from agent.store.lock import file_ids
 from agent.store.lookup import columns_of
@@ -63,7 +63,7 @@ Done = TypeVar("Done")
 
 # A memtable of this size is flushed. A flush rewrites most pages of a large board, so disk writes
 # per result fall as this grows.
-MEMTABLE_BYTES_MAX = 144 * 2**20
+MEMTABLE_BYTES_MAX = 136 * 2**20
 # The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
 MEMTABLES_MAX = 1.65
 LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of `cells`
@@ -119,6 +119,8 @@ class SqliteStore:
                 self._claim(identity)
                 # The pages that this writes go into the database file after the start: see `begin`.
                 self._db.execute("PRAGMA wal_autocheckpoint = 0")
+                self._ids = file_ids(path)
+                self._replay_beside()
                 # The last process' journal is kept until this one has its own.
                 self._trouble, self._former = recover(self._db, path)
                 if self._trouble:
@@ -130,7 +132,6 @@ class SqliteStore:
                 self._reader.execute("SELECT 1 FROM state").fetchone()
                 self._index.refresh(self._db)
                 self._runs = Runs(self._reader)
-                self._ids = file_ids(path)
             except sqlite3.Error as error:
                 raise StoreError(f"{path}: {damage(error)}") from error
             on_failure.pop_all()
@@ -543,6 +544,22 @@ class SqliteStore:
                 f"{self.path}: belongs to ring {row[0]!r}, agent {row[1]!r}, region {row[2]!r},"
                 f" not to {expected}; give each agent its own data_dir"
             )
+
+    def _replay_beside(self) -> None:
+        """Replay a large journal in the flush process, which has the memory and cache for it.
+
+        `recover` then skips those commits, or replays them itself if this failed.
+        """
+        boot = self._db.execute("SELECT boot, nonce FROM state").fetchone()
+        journal = segments(self.path)
+        for segment in journal:
+            os.close(segment.file)
+        own = [segment for segment in journal if segment.boot == boot]
+        if sum(segment.size for segment in own) > SMALL_BYTES_MAX and own:
+            try:
+                self._flush_beside(own, own[-1].first)
+            finally:
+                self._end_flusher()
 
     @property
     def life(self) -> Life:

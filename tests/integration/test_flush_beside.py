@@ -33,7 +33,8 @@ from agent.store.readers import Readers
 from agent.store.schema import BUSY_MS, open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-from tests.integration.store_rig import NOW_MS, SqliteBench, cell, log_of
+from cluster.simulator.file_steps import files_in
+from tests.integration.store_rig import IDENTITY, NOW_MS, SqliteBench, cell, log_of
 from tests.waiting import eventually
 
 
@@ -153,6 +154,25 @@ def test_no_flush_starts_ahead_of_a_final_that_waited_for_the_tables(beside, on_
     on_disk.put(cell("c", 1))
     beside.flush_sealed()
     assert in_tables(beside.path) == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("is_corrupt", [False, True])
+def test_a_large_journal_is_replayed_by_another_process(
+    beside, on_disk, tmp_path, monkeypatch, is_corrupt
+):
+    for member in ("second", "third"):
+        on_disk.put(cell(member, 1))
+    files, crashed = files_in(tmp_path), tmp_path / "crashed" / beside.path.name
+    crashed.parent.mkdir()
+    for name, data in files.items():
+        crashed.with_name(name).write_bytes(
+            data.replace(b"second", b"sec0nd") if is_corrupt else data
+        )
+    if not is_corrupt:
+        monkeypatch.delattr("agent.store.flush.write")
+    with closing(SqliteStore(crashed, IDENTITY)) as store:
+        assert bool(store.state().retired_because) == is_corrupt
+    assert in_tables(crashed) == ([b"a"] if is_corrupt else [b"a", b"second", b"third"])
 
 
 def test_a_killed_one_is_replaced_and_nothing_is_missing(
