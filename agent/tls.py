@@ -12,7 +12,6 @@ from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
-import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -29,8 +28,6 @@ VERIFY_ERRORS = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21), "is signed by an unknown CA"),
     **dict.fromkeys((62, 64), "has the wrong name"),
 }
-
-log = structlog.get_logger("tallyring.tls")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +65,9 @@ class Tls:
         self._checked_s = time.monotonic()
         contents = self._read()
         if contents != self._contents or self._error:
+            import structlog  # noqa: PLC0415 -- slow to import, and commands never reload
+
+            log = structlog.get_logger("tallyring.tls")
             self._contents = contents
             try:
                 self._contexts, self._error = _load(self._settings), ""
@@ -133,7 +133,7 @@ def describe(error: BaseException) -> str:
         return f"TLS certificate {problem} ({error.verify_message.rstrip('.')})"
     if isinstance(error, ssl.SSLError):
         if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-            return "the server does not use TLS on this port"
+            return "the other side does not use TLS"
         return "TLS error: " + re.sub(r"^\[.*?\] | \(_ssl\.c:\d+\)", "", str(error))
     return getattr(error, "strerror", None) or words_of(error)
 
