@@ -18,6 +18,7 @@ from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
 from agent.region.overload import Reads
 from agent.store.private import exposed
+from agent.tls import tls_of
 
 EARLY_SHOWN = 5  # boards that an alarm names
 
@@ -59,13 +60,15 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
             " or remove the sender, then run 'tallyring ring dismiss'"
         )
     config = services.config
-    files = exposed((config.ring.secret_file, config.auth.tokens_file))
+    files = exposed((config.ring.secret_file, config.auth.tokens_file, config.tls.key_file))
     if files:
         sentences["exposed"] = (
             f"credentials in {' and '.join(map(str, files))} are world-readable; run chmod 600"
         )
     if problem := services.auth.file_problem():
         sentences["tokens_file"] = problem
+    if problem := tls_of(config.tls).problem():
+        sentences["tls"] = problem
     finals = services.certifier.status()
     if finals.disagreeing:
         sentences["finals_differ"] = (

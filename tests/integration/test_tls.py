@@ -96,6 +96,7 @@ async def test_reloaded_certificates_and_their_errors(rig, tmp_path):
     _, text = await rig.request("eu", "GET", "/metrics")
     samples = dict(line.rsplit(" ", 1) for line in text.splitlines())
     assert float(samples['tallyring_tls_expiry_timestamp_seconds{file="cert_file"}']) == expiry_s
+    assert float(samples['tallyring_alarm_raised{alarm="tls"}']) == 1
 
 
 async def test_only_peers_need_a_client_certificate(rig, tmp_path):
@@ -193,6 +194,12 @@ def test_unusable_files_name_their_setting(folder, setting, file, words):
     with pytest.raises(ConfigError, match=words) as caught:
         Tls(replace(settings_of(folder, "eu"), **{setting: folder / file}))
     assert caught.value.field == f"tls.{setting}"
+
+
+def test_an_expired_certificate_is_a_problem(folder):
+    assert not Tls(settings_of(folder, "eu")).problem()
+    write_pair(folder, "eu", invalid_pairs(folder)["has expired"])
+    assert "tls.cert_file" in Tls(settings_of(folder, "eu")).problem()
 
 
 def test_files_saved_on_windows_load(folder):
