@@ -17,6 +17,7 @@ from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
 from agent.region.overload import Reads
+from agent.replica.corrections import agents_ignoring_adjustments
 from agent.store.private import exposed
 from agent.tls import tls_of
 
@@ -128,6 +129,11 @@ def _of_ring(services: Services) -> dict[AlarmName, str]:
         sentences["seeds_unreachable"] = (
             f"no peer has responded at {', '.join(seeds)}, so final standings are not certified;"
             " restore connectivity, or remove obsolete URLs from ring.seeds and restart"
+        )
+    if outdated := agents_ignoring_adjustments(services.queue.state):
+        sentences["corrections_ignored"] = (
+            f"corrected and imported scores are ignored by {', '.join(outdated)}; upgrade each of"
+            " these agents, then run 'tallyring audit --repair' on it"
         )
     mismatches = [
         f"{name} ({', '.join(zones)})"

@@ -29,6 +29,7 @@ OFFSET_MAX = 2**62
 
 # Permanent markers among a board's definition cells. They precede the first such adjustment in
 # every log, so boards without them skip the extra reads.
+OFFSETS_MARKER = ADJUSTMENT_SLOT + b"offsets"
 REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
 REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
 MARKED: Value = (1, 0, b"")

@@ -47,6 +47,7 @@ AlarmName: TypeAlias = Literal[
     "advertise_missing",
     "seeds_unreachable",
     "tzdata_differs",
+    "corrections_ignored",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

@@ -14,6 +14,7 @@ from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
     MARKED,
     OFFSET_MAX,
+    OFFSETS_MARKER,
     OVERLAY_SLOT,
     REGISTERS_MARKER,
     REMOVALS_MARKER,
@@ -180,6 +181,17 @@ def adjustable_board(state: State, name: str) -> Board:
     return board
 
 
+def agents_ignoring_adjustments(state: State) -> list[str]:
+    """Older agents that joined, or were downgraded, after a score was corrected or imported."""
+    lacking = state.ring.agents_lacking(CORRECTIONS)
+    if not lacking:
+        return []
+    marked = (
+        board.has_adjusted_registers or OFFSETS_MARKER in board.cells for board in state.catalog
+    )
+    return lacking if any(marked) else []
+
+
 def open_route(batch: WriteBatch, board: Board, text: str | None, at_ms: int) -> Route:
     """Resolve a window name at `at_ms`, or a window ID. It must still accept entries."""
     placed = board.place(board.resolve(text, at_ms))
@@ -218,9 +230,10 @@ def stored_score(board: Board, score: Score) -> int:
 
 def mark_board(batch: WriteBatch, board: Board, *, removal: bool) -> None:
     """Write the markers that must precede an adjustment."""
-    for slot, needed in ((REGISTERS_MARKER, board.scoring.register), (REMOVALS_MARKER, removal)):
+    marker = OFFSETS_MARKER if board.scoring.register is None else REGISTERS_MARKER
+    for slot in (marker, REMOVALS_MARKER) if removal else (marker,):
         key = (BOARDS_SPACE, board.name.encode(), slot)
-        if needed and slot not in board.cells and batch.value(key) is None:
+        if slot not in board.cells and batch.value(key) is None:
             batch.write(key, MARKED)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from agent.api.health import raised
 from agent.replica.ring_changes import Announce
 from tests.integration.api_rig import now_ms, page, running_api
 from tests.integration.test_api_auth import TOKENS
@@ -118,7 +119,10 @@ async def test_invalid_requests_change_nothing(api):
 
 async def test_an_agent_without_the_feature_is_named(api):
     await api.define("gated", rule="sum")
+    await load(api, "gated", [{"member": "m", "score": 1}])
+    assert not raised(api.services)["corrections_ignored"]
     await api.queue.submit(Announce("eu", "http://127.0.0.1:1", features=frozenset()))
+    assert raised(api.services)["corrections_ignored"]
     removal = await api.call("DELETE", "/v1/boards/gated/entries/m")
     imported = await load(api, "gated", [{"member": "m", "score": 1}])
     await api.queue.submit(Announce("eu", "http://127.0.0.1:1"))
