@@ -2,8 +2,9 @@
 import { Problem, call, get, pathOf, useChange, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
 import { html, useEffect, useState } from "./html.js";
+import { CsvDownload, Pager, save } from "./paging.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
-import { boardLink, definitionWords, number, plural, span, windowWords } from "./words.js";
+import { boardLink, definitionWords, number, plural, scoreText, span, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const CONNECT_AGAIN_MS = 2_000;
@@ -33,7 +34,7 @@ export function Board({ name, options, caller }) {
   const choose = (event) => {
     location.hash = boardLink(name, event.target.value);
   };
-  let View = final ? Final : Top;
+  let View = final ? Final : Current;
   if (member) View = Around;
   return html`
     <p><a href="#/boards">← all boards</a></p>
@@ -49,7 +50,8 @@ export function Board({ name, options, caller }) {
       <${PlayerSearch} label="Player on this board" name=${member} find=${setMember} />
     </div>
     ${state === "open" && closesAt && html`<p>Open for entries until <${Time} at=${closesAt} />.</p>`}
-    <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member} />
+    <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member}
+      definition=${board.definition} />
     ${member && html`<button class="quiet" onClick=${() => setMember("")}>← top ranks</button>`}
     ${caller.scopes.includes("admin") && html`
       <${Card} title="Change or reset this board">
@@ -128,7 +130,31 @@ function useTop(board, window) {
   return state;
 }
 
-function Top({ board, window }) {
+const fileName = (board, window, type) => `${board}-${window.replaceAll(":", "-")}.${type}`;
+
+// The first page is live; later pages are polled.
+function Current({ board, window, definition }) {
+  const [trail, setTrail] = useState([]);
+  const url = `${pathOf("boards", board, "entries")}?window=${encodeURIComponent(window)}`;
+  const pager = (page) => html`<${Pager} page=${page} trail=${trail} setTrail=${setTrail} />`;
+  return html`
+    ${trail.length
+      ? html`<${LaterPage} url=${`${url}&limit=${TOP}&${trail.at(-1)}`} pager=${pager} />`
+      : html`<${Top} board=${board} window=${window} pager=${pager} />`}
+    <${CsvDownload} url=${url} file=${fileName(board, window, "csv")} definition=${definition} />`;
+}
+
+function LaterPage({ url, pager }) {
+  const { data: page, problem } = usePolled(() => get(url), EVERY_MS, url);
+  return html`
+    <${ProblemBox} problem=${problem} />
+    <article>
+      ${page && html`<h2>${plural(page.total, "player")}</h2><${Ranks} entries=${page.entries} />`}
+      ${pager(page)}
+    </article>`;
+}
+
+function Top({ board, window, pager }) {
   const { page, oldSince, problem } = useTop(board, window);
   if (!page) return html`<${ProblemBox} problem=${problem} />`;
   return html`
@@ -138,6 +164,7 @@ function Top({ board, window }) {
         ? html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`
         : html`<small class="live">live</small>`}</h2>
       <${Ranks} entries=${page.entries} />
+      ${pager(page)}
     </article>`;
 }
 
@@ -168,25 +195,23 @@ function Ranks({ entries, member }) {
         <th scope="row">
           ${its.member === null ? "erased" : html`<${PlayerLink} name=${its.member} />`}
           ${its.banned && " (banned now)"}</th>
-        <td>${number(its.score)}</td>
+        <td>${scoreText(its.score)}</td>
         <td><${Time} at=${its.reached_at} /></td>
       </tr>`)}
     </tbody>
   </table></div>`;
 }
 
-function Final({ board, window }) {
+function Final({ board, window, definition }) {
+  const [trail, setTrail] = useState([]);
   const path = pathOf("boards", board, "windows", window, "final");
-  const load = () => Promise.all([get(`${path}?limit=${TOP}`), get("v1/ring/keys")]);
-  const { data, problem } = usePolled(load, EVERY_MS);
-  const file = `${board}-${window.replaceAll(":", "-")}.jsonl`;
+  const url = `${path}?limit=${TOP}&${trail.at(-1) ?? "offset=0"}`;
+  const load = () => Promise.all([get(url), get("v1/ring/keys")]);
+  const { data, problem } = usePolled(load, EVERY_MS, url);
+  const file = fileName(board, window, "jsonl");
   const download = useChange(async () => {
     const lines = await call("GET", `${path}?format=jsonl`, undefined, {}, EXPORT_MS);
-    const link = document.createElement("a");
-    link.href = URL.createObjectURL(await lines.blob());
-    link.download = file;
-    link.click();
-    URL.revokeObjectURL(link.href);
+    save(await lines.blob(), file);
   });
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   const [{ certificate, entries, late, total }, { keys }] = data;
@@ -197,6 +222,9 @@ function Final({ board, window }) {
     <p>Certified by ${agreed}. These standings are frozen and identical in every region.
       ${late > 0 && ` ${plural(late, "score")} changed after certification.`}</p>
     <${Ranks} entries=${entries} />
+    <${Pager} page=${data[0]} trail=${trail} setTrail=${setTrail} />
+    <${CsvDownload} url=${`${path}?version=${certificate.version}`}
+      file=${fileName(board, window, "csv")} definition=${definition} />${" "}
     <button aria-busy=${download.busy} onClick=${() => download.run()}>Download export</button>
     <${ProblemBox} problem=${download.problem ?? problem} />
     <details>

@@ -1,11 +1,12 @@
 // All boards, with a search.
-import { get, usePolled } from "./api.js";
+import { get, pathOf, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox } from "./parts.js";
-import { RULES, boardLink, plural } from "./words.js";
+import { RULES, boardLink, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
+const COUNT_EVERY_MS = 60_000;
 const PAGE = 1_000;
 const SHOWN_MAX = 100;
 
@@ -37,6 +38,13 @@ export function Boards({ caller }) {
       <${DefinitionForm} /><//>`}`;
 }
 
+// The number of members in the board's default window.
+function MemberCount({ board }) {
+  const load = () => get(`${pathOf("boards", board, "entries")}?limit=1`);
+  const { data } = usePolled(load, COUNT_EVERY_MS);
+  return data && html`<small>${plural(data.total, "player")}, ${windowWords(data.window)}</small>`;
+}
+
 function Found({ boards, search }) {
   const found = boards.filter(({ board }) => board.includes(search));
   const more = found.length > SHOWN_MAX ? `; the first ${SHOWN_MAX} are shown` : "";
@@ -47,6 +55,7 @@ function Found({ boards, search }) {
         <strong>${board}</strong>
         <span>${RULES[definition.rule]}</span>
         <small>${windows.map((its) => its.name).join(" · ")}</small>
+        <${MemberCount} board=${board} />
       </a></li>`)}
     </ul>`;
 }

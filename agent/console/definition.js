@@ -4,7 +4,7 @@ import { html, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
 import { RULES, TIES, boardLink } from "./words.js";
 
-const WINDOWS = ["all", "hour", "day", "week", "month"];
+const WINDOWS = ["all", "hour", "day", "week", "month", "year"];
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
 
 // Without `board` it defines a new one. `tag` is the ETag of the definition that is changed: if

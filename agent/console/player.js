@@ -1,10 +1,11 @@
 // One player: its ranks on all boards and why, its bans, and its results.
 import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
+import { Correction } from "./correction.js";
 import { html, useEffect, useRef, useState } from "./html.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
 import { story } from "./story.js";
-import { number, playerLink, plural, windowWords } from "./words.js";
+import { number, playerLink, plural, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const READS = 100; // of one request
@@ -86,8 +87,10 @@ function Profile({ name, isAdmin, boardsOf }) {
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   // Every change that a part of this view makes goes through here.
   const change = async (method, path, body) => {
-    ({ position: position.current } = await (await call(method, path, body)).json());
+    const outcome = await (await call(method, path, body)).json();
+    position.current = outcome.position;
     reload();
+    return outcome;
   };
   const { boards, ranks, bans } = data;
   const ranksOn = (board) => ranks.filter((rank) => rank.board === board.board);
@@ -100,11 +103,6 @@ function Profile({ name, isAdmin, boardsOf }) {
     <${ProblemBox} problem=${problem} />
     ${bans.standing.map((ban) => html`
       <${Standing} key=${ban.board ?? ""} ban=${ban} change=${change} />`)}
-    ${isAdmin && html`<${Card} key="ban" title="Ban this player">
-      <${BanForm} name=${name} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
-    <//>`}
-    ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title="Erase this player">
-      <${Erasure} name=${name} /><//>`}
     <p>${ranked.length
       ? `Ranked on ${plural(ranked.length, "board")}. Open a board for details.`
       : "Not ranked on any board."}</p>
@@ -113,6 +111,11 @@ function Profile({ name, isAdmin, boardsOf }) {
       <${Card} key="others" title=${`Not ranked on ${plural(others.length, "board")}`}>
         ${others.slice(0, OTHERS_MAX).map(row)}
       <//>`}
+    ${isAdmin && html`<${Card} key="ban" title="Ban this player">
+      <${BanForm} name=${name} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
+    <//>`}
+    ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title="Erase this player">
+      <${Erasure} name=${name} /><//>`}
     ${bans.history.length > 0 && html`<${History} history=${bans.history} />`}`;
 }
 
@@ -200,6 +203,7 @@ function OnBoard({ board, name, ranks, change }) {
   return html`<${Card} title=${title}>
     ${board.windows.map(({ window }) => html`
       <${Why} key=${window} board=${board} window=${window} name=${name} ranks=${ranks} />`)}
+    ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}
     ${keepsResults && html`<${Results} board=${board.board} name=${name} change=${change} />`}
   <//>`;
 }
@@ -239,7 +243,7 @@ function Results({ board, name, change }) {
       </tr></thead>
       <tbody>${data.results.map(({ key, score, at, retracted }) => html`<tr key=${key}>
         <th scope="row"><bdi>${key}</bdi></th>
-        <td>${number(score)}</td>
+        <td>${scoreText(score)}</td>
         <td><${Time} at=${at} /></td>
         <td>${retracted && "retracted"}
           ${!retracted && change && html`<${TakeBack} take=${() => retraction.run(key)} />`}</td>

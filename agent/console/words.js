@@ -10,7 +10,13 @@ const SPANS = [
   [60_000, "minute"],
 ];
 
-export const number = (value) => value.toLocaleString("en-US");
+export const number = (value) => value.toLocaleString("en-US", { maximumFractionDigits: 6 });
+
+// On a board with columns, a score is an object.
+export function scoreText(score) {
+  if (typeof score === "number") return number(score);
+  return Object.entries(score).map(([name, value]) => `${name} ${number(value)}`).join(", ");
+}
 
 // A time of the browser's zone: as short as it can be and still be clear today.
 export function time(text) {
@@ -45,7 +51,7 @@ export const bytes = (size) =>
 
 export const RULES = {
   sum: "adds up all entries",
-  mean: "shows the average of all entries, in thousandths",
+  mean: "shows the average of all entries",
   best: "keeps the best score",
   latest: "keeps the newest score",
   distinct: "counts distinct actors, such as likes",
@@ -59,7 +65,11 @@ export const TIES = {
   member: "ties are ordered by name",
 };
 
-export function definitionWords({ rule, order, ties }) {
-  const best = order === "low" ? "lower is better" : "higher is better";
-  return `This board ${RULES[rule]}; ${best}, and ${TIES[ties]}.`;
+export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf }) {
+  let best = order === "low" ? "lower is better" : "higher is better";
+  if (columns) best = `ranks follow ${columns.map(({ name }) => name).join(", then ")}`;
+  let counts = RULES[rule];
+  if (bestOf) counts = counts.replace("all entries", `the best ${plural(bestOf, "result")}`);
+  if (rule === "mean" && decimals === undefined) counts += ", in thousandths";
+  return `This board ${counts}; ${best}, and ${TIES[ties]}.`;
 }

@@ -25,7 +25,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
         Problem(
             f"{name} is down",
             "start the agent or restore connectivity; it catches up automatically. If it is"
-            f" permanently lost, run 'tallyring ring remove {name}'",
+            f" permanently lost, run 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
         for name in _silent(ring, "down")
     ]
@@ -42,7 +42,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
     problems += [
         Problem(
             f"{each['name']} was never reached",
-            f"check that it is running and that {ring['agent']} can reach {each['url']}",
+            f"check that it is running and that {ring['agent']} can reach {each['url']}{_last_error(ring, each['name'])}",
         )
         for each in _peers(ring)
         if not _met(each) and not is_new(each) and not _has_other_secret(each)
@@ -124,6 +124,11 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     if not ring["identity"]["complete"] and not waits:
         waits.append("this agent is catching up with its peers")
     return waits
+
+
+def _last_error(ring: dict[str, Any], name: str) -> str:
+    contact = next(each["contact"] for each in ring["members"] if each["name"] == name)
+    return f" (last error: {contact['last_error']})" if contact and contact["last_error"] else ""
 
 
 def _peers(ring: dict[str, Any]) -> list[dict[str, Any]]:

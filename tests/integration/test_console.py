@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import re
 import signal
 from collections.abc import AsyncIterator
@@ -16,6 +17,7 @@ from agent.store.lock import DATABASE
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api_finals_rig import certified, certifying_api, raw_export
 from tests.integration.api_rig import running_api
+from tests.integration.barrier import settled
 from tests.integration.console_rig import CHEATER, CHROMIUM, running_browser, small_game
 from tests.integration.local_ring_rig import answer, send, serves
 from tests.integration.test_api_auth import TOKENS
@@ -143,8 +145,8 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     await page.get_by_label("Definition", exact=True).fill('{"rule": "best"}')
     await page.get_by_role("button", name="Preview").click()
     refusal = page.get_by_role("alert")
-    await expect(refusal).to_contain_text("board 'medals' has 'sum'")
-    await expect(refusal).to_contain_text("starts a new generation")  # the hint
+    await expect(refusal).to_contain_text(re.compile("rule.*'sum'"))
+    await expect(refusal).to_contain_text("reset")  # the hint
     await page.get_by_label("Reset").check()
     await page.get_by_role("button", name="Preview").click()
     await expect(page.get_by_text("This cannot be undone.")).to_be_visible()
@@ -188,6 +190,48 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
     await expect(page.get_by_role("heading", level=2)).to_have_text("Banned players")
     status, receipt = await answer(session, ring["eu"], "GET", "/v1/members/Gone")
     assert (status, receipt["member"]) == (200, "Gone")
+
+
+async def test_a_whole_board_is_counted_paged_and_downloaded(ring, page, session, tmp_path):
+    names = ["=1+1", 'a,"b"', "'@x", " pad", "007", *(f"p{n}" for n in range(1_000))]
+    scores = [(20_001 - 10 * n) / 10_000 for n in range(len(names))]
+    await send(session, ring["eu"], "PUT", "/v1/boards/large", {"rule": "sum", "decimals": 4})
+    entries = [{"member": name, "add": add} for name, add in zip(names, scores, strict=True)]
+    await send(session, ring["eu"], "POST", "/v1/boards/large/entries", {"entries": entries})
+    await settled(ring)
+    await page.goto(f"{ring['eu'].url}/#/boards")
+    await page.get_by_role("link", name=re.compile("large.*1,005 players")).click()
+    first = page.get_by_role("row").nth(1)
+    await expect(first).to_contain_text("2.0001")
+    for button, row in (("Next", "26p20"), ("Next", "51p45"), ("Previous", "26p20")):
+        await page.get_by_role("button", name=button).click()
+        await expect(first).to_contain_text(row)
+    async with page.expect_download() as download:
+        await page.get_by_role("button", name="Download CSV").click()
+    await (await download.value).save_as(tmp_path / "large.csv")
+    rows = list(csv.DictReader((tmp_path / "large.csv").read_text("utf-8-sig").splitlines()))
+    assert [row["member"] for row in rows] == ["'=1+1", 'a,"b"', "''@x", "' pad", *names[4:]]
+    assert [float(row["score"]) for row in rows] == scores
+
+
+async def test_a_score_is_set_and_removed(ring, page, session):
+    columns = [{"name": name, "min": 0, "max": 99} for name in ("points", "goals")]
+    await send(session, ring["eu"], "PUT", "/v1/boards/league", {"rule": "sum", "columns": columns})
+    entry = {"member": "Rovers", "add": {"points": 3, "goals": 2}}
+    await send(session, ring["eu"], "POST", "/v1/boards/league/entries", entry)
+    await settled(ring)
+    await page.goto(f"{ring['eu'].url}/#/player/Rovers")
+    await expect(page.locator("summary").first).to_contain_text("league")  # above ban and erase
+    await page.locator("summary").first.click()
+    await page.get_by_text("Correct this score").click()
+    for label, value in (("New points", "1"), ("New goals", "0"), ("Reason", INJECTED)):
+        await page.get_by_label(label).fill(value)
+    await page.get_by_role("button", name="Set score").click()
+    await expect(page.get_by_text("number 1 of 1 with points 1, goals 0")).to_be_visible()
+    await expect(page.get_by_text(INJECTED)).to_be_visible()
+    await page.get_by_label("Remove the score").check()
+    await page.get_by_role("button", name="Remove score").click()
+    await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
 
 
 async def test_views_fit_on_a_phone(ring: LocalRing, page: Page) -> None:
