@@ -12,9 +12,15 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
+from agent.api.http.auth import LOOPBACK
+from agent.api.operations import SHARD_CHANGE, Operation
+from agent.config import load
+from agent.errors import Unavailable
 from agent.ranks.embedded import EmbeddedValkey
-from agent.shards import shard_of
+from agent.region.shard_client import Shards
+from agent.shards import config_of, shard_of
 from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
@@ -259,10 +265,15 @@ async def test_an_agent_uses_its_own_shards_where_another_one_has_them_too() -> 
             status, said = await scores.ask(second.url, path, {"entries": entries})
             assert (status, said.get("refused")) == (200, None)
 
-        lost = {"Tallyring-Agent": second.name}  # as where its own process of shard 1 is away
-        url = f"{first.urls[1]}/v1/ring/leave?shard=1"
-        async with session.post(url, headers=lost) as response:
-            assert (await response.json())["code"] == "busy"
+        # What the first agent receives if the second one's own process of shard 1 is down.
+        leave = Operation(
+            ("POST", "/v1/ring/leave"), LOOPBACK, second.name, {}, {"shard": None}, {}, b""
+        )
+        config = config_of(load(first.config), 0)
+        shards = Shards(config, config.ring.secret_file.read_bytes().split)
+        with pytest.raises(Unavailable, match="cannot leave"):
+            await SHARD_CHANGE.ask(shards, 1, leave)
+        await shards.close()
         await Cli(second).says("ring", "leave")
         for shard in (0, 1):
             _, said = await scores.ask(first.url, f"/v1/ring?shard={shard}")
