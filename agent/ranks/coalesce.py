@@ -13,6 +13,8 @@ from typing import Generic, TypeVar
 
 from agent.errors import copy_of
 
+LINGER_MAX = 4  # extra waits for a growing batch; a lone request has none
+
 Subject = TypeVar("Subject", bound=Hashable)
 Request = TypeVar("Request")
 Answer = TypeVar("Answer")
@@ -64,6 +66,7 @@ class Coalescer(Generic[Subject, Request, Answer]):
         try:
             await asyncio.sleep(0)
             async with lock:
+                await self._linger(batch)
                 self._close(subject, batch)
                 first, *others = await self._call(subject, batch.requests)
         except BaseException as error:  # every caller of the batch gets it, whatever it is
@@ -80,6 +83,16 @@ class Coalescer(Generic[Subject, Request, Answer]):
             if not waiting.done():
                 waiting.set_result(answer)
         return first
+
+    async def _linger(self, batch: _Batch[Request, Answer]) -> None:
+        """Wait while the batch keeps growing: a call costs far more than a request in it."""
+        size = 1
+        for _ in range(LINGER_MAX):
+            if not size < len(batch.requests) < self._requests_max:
+                return
+            size = len(batch.requests)
+            await asyncio.sleep(0)  # a request needs two turns from its socket to its handler
+            await asyncio.sleep(0)
 
     def _close(self, subject: Subject, batch: _Batch[Request, Answer]) -> None:
         if self._batches.get(subject) is batch:
