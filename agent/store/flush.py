@@ -36,6 +36,7 @@ from agent.store.schema import checkpoint, open_flusher
 # Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
 # cell leaves at most two rows, so deletion outpaces writes at any load.
 SWEEP_ROWS = 20_000
+REPLAY_BYTES_MAX = 16 * 2**20  # a replay may run in a busy agent, for a snapshot
 NICE = 5  # so that the agent's own process goes first
 
 
@@ -71,12 +72,18 @@ class Merged:
         self.number, self.numbers = changes.number, changes.numbers
 
 
-def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None = None) -> None:
+def flush(
+    db: sqlite3.Connection,
+    commits: Iterable[Changes],
+    boot: Boot | None = None,
+    bytes_max: int = sys.maxsize,
+) -> None:
     """Write commits into the tables; those that are there already are passed over.
 
     Args:
         boot: of the agent's process that made them, where this may be another one: then nothing is
             written once the next agent has begun, whose commits have numbers of their own.
+        bytes_max: how much is merged in memory before it is written, in the same transaction.
 
     Raises:
         StoreError: a commit is missing: those before it were written. Or another process has begun.
@@ -96,6 +103,9 @@ def flush(db: sqlite3.Connection, commits: Iterable[Changes], boot: Boot | None 
                 missing = f"commit {number} is missing: the journal continues at {changes.number}"
                 break
             merged.add(changes)
+            if merged.memtables[-1].size > bytes_max:
+                write(db, merged, changes.numbers)
+                merged = Merged()
         if merged.numbers is not None:
             write(db, merged, merged.numbers)
     if missing:
@@ -176,7 +186,7 @@ def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
             troubles.append(str(error))
 
     try:
-        flush(db, whole())
+        flush(db, whole(), bytes_max=REPLAY_BYTES_MAX)
     except StoreError as error:
         troubles.append(str(error))
     (commits,) = db.execute("SELECT commits FROM state").fetchone()

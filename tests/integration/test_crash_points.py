@@ -121,8 +121,10 @@ def store_of(bench: SqliteBench) -> SqliteStore:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_every_answered_commit_is_found_whatever_step_the_process_died_at(
-    tmp_path: Path, seed: int
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if seed:
+        monkeypatch.setattr("agent.store.flush.REPLAY_BYTES_MAX", 0)  # one commit at a time
     chance = Random(seed)
     (tmp_path / "store").mkdir()
     (tmp_path / "copies").mkdir()
