@@ -74,7 +74,13 @@ def _first_steps(ring: LocalRing, folder: Path | None) -> str:
     eu, us = (agent.url for agent in ring.agents.values())
     process = ring["us"].process
     tallyring = typed("tallyring")
-    python = typed("python") if find_spec("tallyring") else "python3"
+    python = typed("python")
+    install = (
+        ""
+        if find_spec("tallyring")
+        else "\nThe client is a separate package. Install it from a Tallyring checkout:\n\n"
+        f"  {python} -m pip install ./client\n"
+    )
     rest = "removes" if folder is None else "keeps"
     taken = [str(port) for name, port in PORTS.items() if ring[name].port != port]
     others = f"Another program is using port {' and '.join(taken)}.\n" if taken else ""
@@ -90,7 +96,7 @@ Write in one region, read in the other, write with the Python client:
   {tallyring} rank trophies ann --url {us}
   {python} -c 'from tallyring import Client; print(Client(
     ["{eu}"]).add("trophies", "ann", 30))'
-
+{install}
 To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}
 Ctrl-C stops both regions and {rest} their files."""
 
