@@ -21,6 +21,8 @@ from bench.expiry import expiry, maintenance
 from bench.faults import faults
 from bench.figures import Figure, show
 from bench.fingerprints import fingerprints
+from bench.footprint import footprint
+from bench.imports import imports
 from bench.keys import keys
 from bench.large_board import large_board
 from bench.links import links
@@ -28,6 +30,7 @@ from bench.load import LoadError
 from bench.match import match
 from bench.merges import merges
 from bench.ranks import ranks
+from bench.reads import reads
 from bench.refill import refill
 from bench.replication import peer, regions
 from bench.scale import scale as shards
@@ -48,11 +51,14 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
     "ranks": ranks,
     "refill": refill,
 }
-KEYED_RESULTS = {each.__name__: each for each in (match, expiry, maintenance, peer, regions)}
+KEYED_RESULTS = {
+    each.__name__: each for each in (match, expiry, maintenance, peer, regions, footprint, imports)
+}
 GROUPS = (
     *KEYED_RESULTS,
     "scale",
     *ON_ONE_AGENT,
+    "reads",
     "closing",
     "merges",
     "fingerprints",
@@ -87,6 +93,9 @@ async def run(
     if "ranks" in groups:
         console.print("measuring a large board ...")
         figures += await large_board(folder / "large-board", scale)
+    if "reads" in groups:
+        console.print("measuring reads ...")
+        figures += await reads(folder / "reads", scale)
     if "closing" in groups:
         console.print("measuring closing ...")
         figures += await closing(folder / "closing", scale)
@@ -117,7 +126,10 @@ def main() -> int:
     parser.add_argument("--players", type=int, help="number of members; default 1,000,000")
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
     parser.add_argument(
-        "--compare-with", type=Path, metavar="CHECKOUT", help="peer: also measure this version"
+        "--compare-with",
+        type=Path,
+        metavar="CHECKOUT",
+        help="peer, reads: also measure this version",
     )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
