@@ -13,7 +13,7 @@ from cluster.commands.api import Api, api_options
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 
 if TYPE_CHECKING:
-    from cluster.transfer.exporting import Exported
+    from cluster.commands.transfer.exporting import Exported
 
 
 @click.command("export", epilog="Example: tallyring board export xp --output xp.csv")
@@ -40,7 +40,7 @@ def export_board(
     import sqlite3
 
     from cluster.commands.final_export import ExportError
-    from cluster.transfer.exporting import export_final, export_live
+    from cluster.commands.transfer.exporting import export_final, export_live
 
     if output.suffix.lower() not in (".csv", ".jsonl", ".ndjson"):
         raise click.UsageError("--output must end in .csv or .jsonl")

@@ -17,11 +17,11 @@ import msgspec
 from agent.boards.definition import Definition
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar
+from cluster.commands.transfer.importing import Import, Summary
+from cluster.commands.transfer.sources import FileSource, RedisSource, Source, Validator
+from cluster.commands.transfer.spool import Spool
 from cluster.tables.records import Field
 from cluster.tables.table import Conventions
-from cluster.transfer.importing import Import, Summary
-from cluster.transfer.sources import FileSource, RedisSource, Source, Validator
-from cluster.transfer.spool import Spool
 
 CLOSED_SHOWN_MAX = 10
 

@@ -17,9 +17,9 @@ from redis.asyncio import Redis
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
+from cluster.commands.transfer import exporting, importing, retries
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
-from cluster.transfer import exporting, importing, retries
 from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import all_met

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.commands.transfer.spool import Row, Spool
 from cluster.tables.records import Field, InputError
 from cluster.tables.table import Conventions, Table
 from cluster.tables.text import escape, unescape
-from cluster.transfer.spool import Row, Spool
 
 FIELDS = {"member": Field(("player_id",)), "score": Field(("score",))}
 MIDNIGHT_MS = 1_795_996_800_000  # 2026-11-30

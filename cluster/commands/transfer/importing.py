@@ -15,10 +15,10 @@ from agent.boards.score_format import ScoreFormat
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
+from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress, with_retries
+from cluster.commands.transfer.sources import Source
+from cluster.commands.transfer.spool import Row, Spool
 from cluster.tables.records import InputError
-from cluster.transfer.retries import TRANSIENT_CODES, Progress, with_retries
-from cluster.transfer.sources import Source
-from cluster.transfer.spool import Row, Spool
 
 BATCH_ROWS = 1_000
 IN_FLIGHT = 3

@@ -12,9 +12,9 @@ import redis
 from agent.boards.definition import Definition
 from agent.entry import Score, check_in_path, key_bytes, name_bytes
 from agent.errors import Malformed, Refused
+from cluster.commands.transfer.spool import Row
 from cluster.tables.records import Field, InputError, Record
 from cluster.tables.table import Conventions, Table
-from cluster.transfer.spool import Row
 
 SCAN_COUNT = 2_000
 REDIS_TIMEOUT_S = 30.0

@@ -17,9 +17,9 @@ from agent.limits import PAGE_MEMBERS_MAX
 from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.final_export import verify
+from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.text import escape
-from cluster.transfer.retries import Progress, with_retries
-from cluster.transfer.spool import temporary_database
 
 PASSES_MAX = 3
 _FIELDS = ("rank", "member", "score", "reached_at")
