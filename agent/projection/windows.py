@@ -22,6 +22,7 @@ from agent.projection.rebuild_queue import RebuildQueue
 from agent.projection.schedule import AHEAD_MS, Schedule, next_look_ms, open_windows
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Included, MaterialisedWindow, WindowId
+from agent.projection.window_index import window_index
 from agent.ranks.keys import (
     AS_OF,
     NO_TENURE,
@@ -139,6 +140,15 @@ class MaterialisedWindows:
         known = ((window.placed, window.stored) for window in self.of(board.name))
         self._next_looks.put(board.name, next_look_ms(board, known, self._now_ms()))
 
+    def _write_index(self, name: str, change: Change) -> None:
+        """Update a board's window index, in the change that adds or removes its windows."""
+        board, key = self.policy.catalog.find(name), self._keys.window_index(name)
+        if board is None or board.definition is None:
+            change.unlink(key)
+            return
+        ids = self._boards.get(name, ())
+        change.put(key, window_index(board, ids, self.rebuild_queue.tenure, self.clock.now_ms()))
+
     def remove(self, window: MaterialisedWindow, change: Change) -> None:
         """Remove a window, and add the steps that delete its keys."""
         name, window_id = window.id
@@ -172,6 +182,11 @@ class MaterialisedWindows:
                 self._begin(window, change)
             else:
                 self._go_on(window, meta, included, change)
+            if change.full:
+                yield change
+                change = Change()
+        for name in self.policy.catalog.names():
+            self._write_index(name, change)
             if change.full:
                 yield change
                 change = Change()
@@ -228,6 +243,9 @@ class MaterialisedWindows:
         """Refill a complete window, if it is one; `serve`: its present set stays meanwhile."""
         if window.filling is not None:
             return False
+        name, window_id = window.id
+        if window_id == next(iter(self._boards.get(name, ())), None):  # once per board rebuild
+            self._write_index(name, change)
         if not serve:
             change.unlink(window.meta)
             self.rebuild_queue.begin(window, served=False)
@@ -256,6 +274,7 @@ class MaterialisedWindows:
                 for window in self.of(name):
                     self.remove(window, change)
                 self._next_looks.put(name, None)
+                self._write_index(name, change)
                 continue
             expected = self._expected(board, spaces.get(name, ()))
             for window in self.of(name):
@@ -264,6 +283,7 @@ class MaterialisedWindows:
             for placed, stored in expected.values():
                 self._become(placed, stored, change)
             self._schedule(board)
+            self._write_index(name, change)
 
     def _become(self, placed: BoardWindow, stored: bool, change: Change) -> None:
         """Begin a window, or change it to the present definition of its board."""
@@ -316,6 +336,7 @@ class MaterialisedWindows:
                     known.placed = placed
                     self.mark_outdated(known)
             self._schedule(board)
+            self._write_index(name, change)
         return len(names) < BOARDS_DUE_MAX
 
     def collect(self, row: Row, change: Change) -> None:
@@ -329,6 +350,7 @@ class MaterialisedWindows:
                 and self.policy.marks.collects(window.placed.space)
             ):
                 self.remove(window, change)
+                self._write_index(window.id[0], change)
 
     def changed_spaces(self, spaces: Iterable[bytes], before: Included, change: Change) -> None:
         """Mark windows computed from changed spaces as outdated; they include `before` still."""
@@ -363,6 +385,7 @@ class MaterialisedWindows:
             window = MaterialisedWindow(placed, self._keys, stored=False)
             self._enter(window)
             self._begin(window, change)
+            self._write_index(placed.board.name, change)
         if not window.stored:
             window.stored = True
             self._next_looks.sooner(window.id[0], window.placed.expires_ms)

@@ -76,6 +76,7 @@ class Keys:
         tag = f"{{{TAGS[shard]}}}"
         self._prefix = f"lb:{tag}:"
         self._agents = f"tr:{tag}:agent:"
+        self._indexes = f"tr:{tag}:board:"
         self.watermark = f"{self._prefix}wm"
         self.progress = f"{self._prefix}wm:new"
         self.boards = f"{self._prefix}*"
@@ -97,6 +98,10 @@ class Keys:
     def counter(self, name: bytes) -> bytes:
         """The string with a counter's value."""
         return self.counter_prefix + name
+
+    def window_index(self, board: str) -> bytes:
+        """The string that lists a board's windows for direct readers."""
+        return f"{self._indexes}{board}".encode()
 
     def identity_marker(self, agent: str) -> str:
         """The string with an agent's identity marker."""

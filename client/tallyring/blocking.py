@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from functools import wraps
 from threading import Lock, Thread
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from tallyring.client import AsyncClient
 from tallyring.tally import Tally
@@ -17,13 +17,21 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _waits(
-    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Client, P], T]:
+class _AsyncResource(Protocol):
+    async def __aenter__(self) -> object: ...
+    async def close(self) -> None: ...
+
+
+Wrapped = TypeVar("Wrapped", bound=_AsyncResource)
+
+
+def waits(
+    method: Callable[Concatenate[Wrapped, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Blocking[Wrapped], P], T]:
     """The same method, which returns when the answer is there."""
 
     @wraps(method)
-    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> T:
         self._started()
         return self._wait(method(self._client, *args, **kwargs))
 
@@ -70,57 +78,18 @@ def _made_like(
     return wraps(kind.__init__)
 
 
-class Client:
-    """Synchronous client with the same arguments and methods as AsyncClient.
+class Blocking(Generic[Wrapped]):
+    """Runs an asyncio client on a thread that starts on first use."""
 
-    It is thread-safe. After a fork, create a new client in each process.
-    """
-
-    @_made_like(AsyncClient)
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self._client = AsyncClient(*args, **kwargs)
+    def __init__(self, client: Wrapped) -> None:
+        self._client = client
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop
         self._thread: Thread | None = None
         self._process = 0
 
-    add = _waits(AsyncClient.add)
-    score = _waits(AsyncClient.score)
-    like = _waits(AsyncClient.like)
-    unlike = _waits(AsyncClient.unlike)
-    count = _waits(AsyncClient.count)
-    write = _waits(AsyncClient.write)
-    send_later = _waits(AsyncClient.send_later)
-
-    remove_score = _waits(AsyncClient.remove_score)
-    set_score = _waits(AsyncClient.set_score)
-    import_scores = _waits(AsyncClient.import_scores)
-    import_results = _waits(AsyncClient.import_results)
-
-    rank = _waits(AsyncClient.rank)
-    rank_of_score = _waits(AsyncClient.rank_of_score)
-    top = _waits(AsyncClient.top)
-    pages = _iterates(AsyncClient.pages)
-    live = _iterates(AsyncClient.live)
-    among = _waits(AsyncClient.among)
-    counter = _waits(AsyncClient.counter)
-    likes = _iterates(AsyncClient.likes)
-    is_liked = _waits(AsyncClient.is_liked)
-
-    define = _waits(AsyncClient.define)
-    update = _waits(AsyncClient.update)
-    board = _waits(AsyncClient.board)
-    request = _waits(AsyncClient.request)
-    flush = _waits(AsyncClient.flush)
-
-    @property
-    def tally(self) -> Tally:
-        """Aggregates frequent increments in memory and sends them once per second."""
-        self._started()
-        return self._client.tally
-
     def close(self) -> None:
-        """Flush for at most `timeout_s`, then close. See AsyncClient.close."""
+        """Close the connections. A Client first flushes for at most `timeout_s`."""
         with self._lock:
             if self._thread is not None:
                 self._wait(self._client.close())
@@ -166,6 +135,52 @@ class Client:
         except BaseException:  # also Ctrl-C: nobody waits for the answer any more
             future.cancel()
             raise
+
+
+class Client(Blocking[AsyncClient]):
+    """Synchronous client with the same arguments and methods as AsyncClient.
+
+    It is thread-safe. After a fork, create a new client in each process.
+    """
+
+    @_made_like(AsyncClient)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(AsyncClient(*args, **kwargs))
+
+    add = waits(AsyncClient.add)
+    score = waits(AsyncClient.score)
+    like = waits(AsyncClient.like)
+    unlike = waits(AsyncClient.unlike)
+    count = waits(AsyncClient.count)
+    write = waits(AsyncClient.write)
+    send_later = waits(AsyncClient.send_later)
+
+    remove_score = waits(AsyncClient.remove_score)
+    set_score = waits(AsyncClient.set_score)
+    import_scores = waits(AsyncClient.import_scores)
+    import_results = waits(AsyncClient.import_results)
+
+    rank = waits(AsyncClient.rank)
+    rank_of_score = waits(AsyncClient.rank_of_score)
+    top = waits(AsyncClient.top)
+    pages = _iterates(AsyncClient.pages)
+    live = _iterates(AsyncClient.live)
+    among = waits(AsyncClient.among)
+    counter = waits(AsyncClient.counter)
+    likes = _iterates(AsyncClient.likes)
+    is_liked = waits(AsyncClient.is_liked)
+
+    define = waits(AsyncClient.define)
+    update = waits(AsyncClient.update)
+    board = waits(AsyncClient.board)
+    request = waits(AsyncClient.request)
+    flush = waits(AsyncClient.flush)
+
+    @property
+    def tally(self) -> Tally:
+        """Aggregates frequent increments in memory and sends them once per second."""
+        self._started()
+        return self._client.tally
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:

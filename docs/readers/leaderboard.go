@@ -6,6 +6,7 @@
 //
 // It prints JSON, and ends with code 75 (try again later) while Redis is being filled. Built with
 // `go build` (`go run` turns every failure into code 1).
+// Sharded rings and boards with decimals or columns are rejected with exit code 1.
 package main
 
 import (
@@ -16,6 +17,7 @@ import (
 	"math"
 	"os"
 	"strconv"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -27,6 +29,18 @@ const (
 
 // errNotFilled: what was asked for is not in Redis now: being filled, or a window that is no more.
 var errNotFilled = errors.New("not filled")
+
+// requireOneShard rejects a sharded ring, whose name has the suffix ~SHARD.COUNT.
+func requireOneShard(ctx context.Context, client *redis.Client) error {
+	ring, err := client.HGet(ctx, "lb:{s0}:wm", "ring").Result()
+	if errors.Is(err, redis.Nil) {
+		return errNotFilled
+	}
+	if strings.Contains(ring, "~") {
+		return errors.New("this example reads one shard only; use tallyring.redis or the HTTP API")
+	}
+	return err
+}
 
 // Line is one member of a board. ReachedMs is nil where the board keeps no time.
 type Line struct {
@@ -53,6 +67,9 @@ type scale struct {
 }
 
 func scaleOf(meta map[string]string) (scale, error) {
+	if meta["decimals"] != "" || meta["columns"] != "" {
+		return scale{}, errors.New("this example does not decode decimals or columns; use tallyring.redis")
+	}
 	b, err := strconv.Atoi(meta["b"])
 	if err != nil {
 		return scale{}, err
@@ -113,6 +130,9 @@ func look(ctx context.Context, client *redis.Client, commands func(redis.Pipelin
 func page(
 	ctx context.Context, client *redis.Client, board, window string, offset, limit int64,
 ) (Page, error) {
+	if err := requireOneShard(ctx, client); err != nil {
+		return Page{}, err
+	}
 	key := "lb:{s0}:" + board + ":" + window
 	// With ties `shared` the rank of a page's first member is 1 + how many are better, and that
 	// can only be asked with its number: so what one look finds is counted in the next one, which
@@ -134,7 +154,7 @@ func page(
 		if err != nil {
 			return Page{}, err
 		}
-		if len(meta.Val()) == 0 {
+		if len(meta.Val()) == 0 || (meta.Val()["populated"] == "1" && total.Val() == 0) {
 			return Page{}, errNotFilled
 		}
 		its, err := scaleOf(meta.Val())
@@ -170,14 +190,18 @@ func ranked(its scale, rows []redis.Z, offset, better int64) []Line {
 func place(
 	ctx context.Context, client *redis.Client, board, window, member string,
 ) (*Line, error) {
+	if err := requireOneShard(ctx, client); err != nil {
+		return nil, err
+	}
 	key := "lb:{s0}:" + board + ":" + window
 	mine := 0.0
 	for try := 0; try < tries; try++ {
 		var meta *redis.MapStringStringCmd
 		var composite *redis.FloatCmd
-		var fromLow, fromHigh, below, above *redis.IntCmd
+		var total, fromLow, fromHigh, below, above *redis.IntCmd
 		err := look(ctx, client, func(pipe redis.Pipeliner) error {
 			meta = pipe.HGetAll(ctx, key+":meta")
+			total = pipe.ZCard(ctx, key)
 			composite = pipe.ZScore(ctx, key, member)
 			fromLow = pipe.ZRank(ctx, key, member)
 			fromHigh = pipe.ZRevRank(ctx, key, member)
@@ -188,7 +212,7 @@ func place(
 		if err != nil {
 			return nil, err
 		}
-		if len(meta.Val()) == 0 {
+		if len(meta.Val()) == 0 || (meta.Val()["populated"] == "1" && total.Val() == 0) {
 			return nil, errNotFilled
 		}
 		if errors.Is(composite.Err(), redis.Nil) {
@@ -216,6 +240,9 @@ func place(
 
 // counter reads the exact value of a counter; "0" where nothing was ever added.
 func counter(ctx context.Context, client *redis.Client, name string) (string, error) {
+	if err := requireOneShard(ctx, client); err != nil {
+		return "", err
+	}
 	var value *redis.StringCmd
 	var complete *redis.IntCmd
 	err := look(ctx, client, func(pipe redis.Pipeliner) error {

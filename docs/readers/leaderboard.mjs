@@ -5,6 +5,7 @@
 //     node leaderboard.mjs PORT counter NAME
 //
 // It prints JSON, and ends with code 75 (try again later) while Redis is being filled.
+// Sharded rings and boards with decimals or columns are rejected with exit code 1.
 
 import Redis from "ioredis";
 
@@ -14,9 +15,19 @@ const TRY_LATER = 75;
 /** What was asked for is not in Redis now: being filled, or a window that is no more. */
 class NotFilled extends Error {}
 
+/** Reject a sharded ring, whose name has the suffix ~SHARD.COUNT. */
+async function requireOneShard(client) {
+  const ring = await client.hget("lb:{s0}:wm", "ring");
+  if (ring === null) throw new NotFilled("watermark");
+  if (ring.includes("~"))
+    throw new Error("this example reads one shard only; use tallyring.redis or the HTTP API");
+}
+
 /** How the numbers of a window are read: what its meta says. */
 class Scale {
   constructor(meta) {
+    if (meta.decimals || meta.columns)
+      throw new Error("this example does not decode decimals or columns; use tallyring.redis");
     this.power = 2 ** Number(meta.b);
     this.timed = meta.b !== "0";
     this.low = meta.order === "low";
@@ -49,6 +60,7 @@ async function results(transaction) {
 
 /** How many members a window has, and `limit` (at least 1) of them behind the first `offset`. */
 export async function page(client, board, window, offset, limit) {
+  await requireOneShard(client);
   const key = `lb:{s0}:${board}:${window}`;
   // With ties `shared` the rank of a page's first member is 1 + how many are better, and that can
   // only be asked with its number: so what one look finds is counted in the next one, which must
@@ -65,7 +77,7 @@ export async function page(client, board, window, offset, limit) {
         .zcount(key, "-inf", `(${head}`)
         .zcount(key, `(${head}`, "+inf"),
     );
-    if (!meta.b) throw new NotFilled(`${board} ${window}`);
+    if (!meta.b || (meta.populated === "1" && !total)) throw new NotFilled(`${board} ${window}`);
     const scale = new Scale(meta);
     const rows = scale.low ? lowest : highest;
     if (!scale.shared || rows.length === 0 || rows[1] === head) {
@@ -89,20 +101,22 @@ function ranked(scale, rows, offset, better) {
 
 /** A member's line; null where it is not ranked: no entry, banned, or erased. */
 export async function place(client, board, window, member) {
+  await requireOneShard(client);
   const key = `lb:{s0}:${board}:${window}`;
   let mine = "0";
   for (let tries = 0; tries < TRIES; tries++) {
-    const [meta, composite, fromLow, fromHigh, below, above] = await results(
+    const [meta, total, composite, fromLow, fromHigh, below, above] = await results(
       client
         .multi()
         .hgetall(`${key}:meta`)
+        .zcard(key)
         .zscore(key, member)
         .zrank(key, member)
         .zrevrank(key, member)
         .zcount(key, "-inf", `(${mine}`)
         .zcount(key, `(${mine}`, "+inf"),
     );
-    if (!meta.b) throw new NotFilled(`${board} ${window}`);
+    if (!meta.b || (meta.populated === "1" && !total)) throw new NotFilled(`${board} ${window}`);
     if (composite === null) return null;
     const scale = new Scale(meta);
     if (!scale.shared || composite === mine) {
@@ -117,6 +131,7 @@ export async function place(client, board, window, member) {
 
 /** The exact value of a counter, as text: it may be beyond 2^53. "0" where nothing was added. */
 export async function counter(client, name) {
+  await requireOneShard(client);
   const [value, complete] = await results(
     client.multi().get(`ct:{s0}:${name}`).exists("lb:{s0}:counters:all:meta"),
   );

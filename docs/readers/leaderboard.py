@@ -6,6 +6,7 @@
 
 It prints JSON, and ends with code 75 (try again later) while Redis is being filled. A password is
 taken from REDISCLI_AUTH, as valkey-cli does.
+Sharded rings and boards with decimals or columns are rejected with exit code 1.
 """
 
 from __future__ import annotations
@@ -25,10 +26,27 @@ class NotFilled(Exception):
     """What was asked for is not in Redis now: being filled, or a window that is no more."""
 
 
+class Unsupported(Exception):
+    """This example would give a wrong result."""
+
+
+def require_one_shard(client: redis.Redis) -> None:
+    """Reject a sharded ring, whose name has the suffix ~SHARD.COUNT."""
+    ring = client.hget("lb:{s0}:wm", "ring")
+    if ring is None:
+        raise NotFilled("watermark")
+    if "~" in str(ring):
+        raise Unsupported("this example reads one shard only; use tallyring.redis or the HTTP API")
+
+
 class Scale:
     """How the numbers of a window are read: what its meta says."""
 
     def __init__(self, meta: dict[str, str]) -> None:
+        if "decimals" in meta or "columns" in meta:
+            raise Unsupported(
+                "this example does not decode decimals or columns; use tallyring.redis"
+            )
         self.b = int(meta["b"])
         self.low = meta["order"] == "low"
         self.shared = meta["ties"] == "shared"
@@ -55,6 +73,7 @@ def page(
     Raises:
         NotFilled: ask again in a second.
     """
+    require_one_shard(client)
     key = f"lb:{{s0}}:{board}:{window}"
     # With ties `shared` the rank of a page's first member is 1 + how many are better, and that can
     # only be asked with its number: so what one look finds is counted in the next one, which must
@@ -69,7 +88,7 @@ def page(
             look.zcount(key, "-inf", f"({head}")
             look.zcount(key, f"({head}", "+inf")
             meta, total, lowest, highest, below, above = look.execute()
-        if not meta:
+        if not meta or (meta.get("populated") == "1" and not total):
             raise NotFilled(f"{board} {window}")
         encoding = Scale(meta)
         rows = lowest if encoding.low else highest
@@ -100,18 +119,20 @@ def place(client: redis.Redis, board: str, window: str, member: str) -> dict[str
     Raises:
         NotFilled: ask again in a second.
     """
+    require_one_shard(client)
     key = f"lb:{{s0}}:{board}:{window}"
     mine = 0
     for _ in range(TRIES):
         with client.pipeline(transaction=True) as look:
             look.hgetall(f"{key}:meta")
+            look.zcard(key)
             look.zscore(key, member)
             look.zrank(key, member)
             look.zrevrank(key, member)
             look.zcount(key, "-inf", f"({mine}")
             look.zcount(key, f"({mine}", "+inf")
-            meta, composite, from_low, from_high, below, above = look.execute()
-        if not meta:
+            meta, total, composite, from_low, from_high, below, above = look.execute()
+        if not meta or (meta.get("populated") == "1" and not total):
             raise NotFilled(f"{board} {window}")
         if composite is None:
             return None
@@ -137,6 +158,7 @@ def counter(client: redis.Redis, name: str) -> int:
     Raises:
         NotFilled: ask again in a second.
     """
+    require_one_shard(client)
     with client.pipeline(transaction=True) as look:
         look.get(f"ct:{{s0}}:{name}")
         look.exists("lb:{s0}:counters:all:meta")
@@ -166,6 +188,9 @@ def main(arguments: list[str]) -> int:
         except NotFilled as error:
             print(f"not filled: {error}", file=sys.stderr)
             return TRY_LATER
+        except Unsupported as error:
+            print(error, file=sys.stderr)
+            return 1
     print(json.dumps(answer, ensure_ascii=False))
     return 0
 

@@ -1,0 +1,145 @@
+"""Merges the shards of a window into one ranking."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
+
+from tallyring.redis.layout import Encoding, Row, error
+from tallyring.redis.shards import Part, Query, Shards, Target
+
+SKIP_ROWS_MAX = 200  # per shard; a deeper page is found by bisection
+DRIFT_ROWS = 50  # how far concurrent writes may move a row between two round trips
+SEEK_ATTEMPTS = 4
+
+Ranking: TypeAlias = list[tuple[int, Row]]
+
+
+class MergedRead:
+    """One read, in one or more round trips. Each is atomic per shard, but not across shards.
+
+    parts: each shard's first result, which has the oldest `as_of`.
+    total: the number of members when the ranks were counted.
+    encoding: None while no shard is known to have the window.
+    """
+
+    def __init__(self, shards: Shards, target: Target) -> None:
+        self._shards, self._all = shards, range(target.topology.shards)
+        self.target = target
+        self.parts: dict[int, Part] = {}
+        self.total = 0
+        self.encoding: Encoding | None = None
+
+    async def member(self, member: str, around: int) -> Ranking:
+        """Rank a member and its neighbors; empty if it has no score."""
+        home = self.target.topology.shard_of(member)
+        others = [shard for shard in self._all if shard != home]
+        parts = await self._query([home], ("member", member, around), 2 * around + 1)
+        own = next((row for row in parts[0].rows if row.member == member), None)
+        if own is None:
+            return self._ranked(self._merge(parts + await self._page(others, 0, 0)), 0, 0)
+        if others:
+            parts += await self._locate(others, own, around, around)
+        rows = self._merge(parts)
+        index = rows.index(own)
+        before = min(index, around)
+        rows = rows[index - before : index + around + 1]
+        offset = sum(part.ahead for part in parts) - before
+        if rows[0].score == own.score:
+            return self._ranked(rows, offset, sum(part.better for part in parts))
+        return self._ranked(rows, offset, await self._better(rows, offset))
+
+    async def page(self, offset: int, limit: int) -> Ranking:
+        """Rank `limit` members after the best `offset`."""
+        if len(self._all) == 1:
+            rows = self._merge(await self._page(self._all, offset, limit))
+        elif offset <= SKIP_ROWS_MAX:
+            rows = self._merge(await self._page(self._all, 0, offset + limit))[offset:][:limit]
+        else:
+            rows = await self._deep_page(offset, limit)
+        return self._ranked(rows, offset, await self._better(rows, offset))
+
+    async def among(self, members: Iterable[str]) -> Ranking:
+        """Rank distinct members relative to each other."""
+        groups: list[list[str]] = [[] for _ in self._all]
+        for member in members:
+            groups[self.target.topology.shard_of(member)].append(member)
+        results = await asyncio.gather(
+            *(self._query([i], ("among", group), len(group)) for i, group in enumerate(groups))
+        )
+        rows = self._merge([part for (part,) in results])
+        self.total = len(rows)
+        return self._ranked(rows, 0, 0)
+
+    async def _deep_page(self, offset: int, limit: int) -> list[Row]:
+        for attempt in range(SEEK_ATTEMPTS):
+            heads = await self._page(self._all, 0, 1)
+            leaders = self._merge(heads)
+            if offset >= self.total:
+                return []
+            anchor = await self._seek(offset, leaders[0], [part.total for part in heads])
+            drift = DRIFT_ROWS * 4**attempt
+            parts = await self._locate(self._all, anchor, drift, SKIP_ROWS_MAX + drift + limit)
+            distance = offset - sum(part.ahead for part in parts)
+            if -drift <= distance <= SKIP_ROWS_MAX + drift:
+                first = sum(min(part.ahead, drift) for part in parts) + distance
+                return self._merge(parts)[first : first + limit]
+        raise error("busy", 503, f"{self.target} changes too fast to read at offset {offset}")
+
+    async def _seek(self, offset: int, anchor: Row, upper: list[int]) -> Row:
+        """Find a row shortly before `offset`, by halving the widest range of candidates."""
+        lower = [0] * len(upper)
+        while offset - sum(lower) >= SKIP_ROWS_MAX:
+            width, shard = max((upper[i] - lower[i], i) for i in self._all)
+            if width <= 0:
+                break
+            middle = lower[shard] + width // 2
+            (probe,) = await self._page([shard], middle, 1)
+            if not probe.rows:  # members were removed meanwhile
+                break
+            ahead = [part.ahead for part in await self._locate(self._all, probe.rows[0], 0, 0)]
+            if sum(ahead) <= offset:
+                anchor, lower = probe.rows[0], list(map(max, lower, ahead))
+                lower[shard] = middle + 1
+            else:
+                upper = list(map(min, upper, ahead))
+                upper[shard] = middle
+        return anchor
+
+    async def _better(self, rows: Sequence[Row], offset: int) -> int:
+        """Count the members that outrank the first row, whose tie may begin before `offset`."""
+        if not (rows and offset and self.encoding and self.encoding.shared):
+            return offset
+        parts = await self._locate(self._all, rows[0], 0, 0)
+        return min(offset, sum(part.better for part in parts))
+
+    def _ranked(self, rows: Sequence[Row], offset: int, better: int) -> Ranking:
+        ranking = list(enumerate(rows, offset + 1))
+        if not (rows and self.encoding and self.encoding.shared):
+            return ranking
+        ranks = {rows[0].score: better + 1}
+        return [(ranks.setdefault(row.score, position), row) for position, row in ranking]
+
+    def _merge(self, parts: Sequence[Part]) -> list[Row]:
+        self.total = sum(part.total for part in parts)
+        rows = [row for part in parts for row in part.rows]
+        return sorted(rows, reverse=not (self.encoding and self.encoding.low))
+
+    async def _page(self, shards: Sequence[int], offset: int, limit: int) -> list[Part]:
+        return await self._query(shards, ("page", offset, limit), limit)
+
+    async def _locate(self, shards: Sequence[int], row: Row, before: int, after: int) -> list[Part]:
+        query = ("locate", row.score, row.reached_ms or 0, row.member, before, after)
+        return await self._query(shards, query, before + after)
+
+    async def _query(self, shards: Sequence[int], query: Query, rows: int) -> list[Part]:
+        futures = [self._shards.query(self.target, shard, query, rows) for shard in shards]
+        parts = [await futures[0]] if len(futures) == 1 else await asyncio.gather(*futures)
+        for shard, part in zip(shards, parts, strict=True):
+            self.parts.setdefault(shard, part)
+            if self.encoding is None:
+                self.encoding = part.encoding
+            elif part.encoding and part.encoding.meaning != self.encoding.meaning:
+                raise error("rebuilding", 503, f"{self.target} is being redefined")
+        return parts
