@@ -7,6 +7,7 @@ import shutil
 
 import pytest
 
+from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Direction, Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.unit.client_types import BUILT, FOLDER, first_line
@@ -17,6 +18,7 @@ ANSWERS_BYTES = 2_000  # some answers arrive, and the next one is lost
 
 
 @pytest.mark.skipif(NODE is None, reason="node is not installed")
+@pytest.mark.usefixtures("production_deadlines")
 async def test_its_own_tests_pass_while_answers_are_lost() -> None:
     assert NODE is not None
     async with (
@@ -32,7 +34,8 @@ async def test_its_own_tests_pass_while_answers_are_lost() -> None:
                 await eventually(lambda: link.traffic.cut_transfers > lost)  # noqa: B023
 
         losing = group.create_task(lose_answers())
-        urls = [f"http://127.0.0.1:{link.address[1]}", ring["us"].url]
+        ports = ring["eu"].port, ring["us"].port, link.address[1], free_port()
+        urls = [f"http://127.0.0.1:{port}" for port in ports]
         node = await asyncio.create_subprocess_exec(
             NODE, str(FOLDER / "test/client.test.js"), *urls, stdout=asyncio.subprocess.PIPE
         )

@@ -72,7 +72,7 @@ def rows(entries):
     return [(entry.rank, entry.member, entry.score) for entry in entries]
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 3], ids="{} shards".format)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 4], ids="{} shards".format)
 async def agent(request):
     settings = {"agent": {"clock": "manual"}, "ring": {"shards": request.param}}
     async with (

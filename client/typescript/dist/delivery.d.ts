@@ -1,4 +1,4 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -24,8 +24,12 @@ export interface Outbox {
 export declare class MemoryOutbox implements Outbox {
     protected waiting: Map<number, {
         member: string;
-        add?: number | null;
-        score?: number | null;
+        add?: (number) | {
+            [key: string]: number;
+        } | null;
+        score?: (number) | {
+            [key: string]: number;
+        } | null;
         actor?: string | null;
         present?: boolean | null;
         at?: number | string | null;
@@ -40,6 +44,8 @@ export declare class MemoryOutbox implements Outbox {
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
 }
+/** 128 random bits as text. */
+export declare function randomKey(): string;
 /** An entry with its time and a key of its own, which it keeps however often it is sent. */
 export declare function made(given: Entry): Entry;
 /**

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -6,6 +6,7 @@
 import { OutboxFull, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
+const DECIMALS_MAX = 6;
 const BATCH = 1_000;
 const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // after a refusal that passes
@@ -37,11 +38,14 @@ export class MemoryOutbox {
     }
     async close() { }
 }
+/** 128 random bits as text. */
+export function randomKey() {
+    const bytes = crypto.getRandomValues(new Uint8Array(16));
+    return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
 /** An entry with its time and a key of its own, which it keeps however often it is sent. */
 export function made(given) {
-    const bytes = crypto.getRandomValues(new Uint8Array(16));
-    const key = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-    return { ...given, at: given.at ?? Date.now(), key: given.key ?? key };
+    return { ...given, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
 }
 /**
  * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
@@ -94,8 +98,14 @@ export class Tally {
         const before = this.#noted.get(name);
         if (!before && this.size >= most)
             throw new OutboxFull(`tally is full: limit ${NAMES_MAX} pending entries`);
-        if (entry.add != null)
-            entry.add += before?.add ?? 0;
+        if (entry.add != null) {
+            if (typeof entry.add !== "number")
+                throw new TypeError("a tally adds only numbers");
+            entry.add += Number(before?.add ?? 0);
+            // Accumulated floating-point error would be rejected as excess digits.
+            if (before && !Number.isInteger(entry.add))
+                entry.add = +entry.add.toFixed(DECIMALS_MAX);
+        }
         this.#noted.set(name, entry);
         if (!before && this.size === 1)
             this.began();

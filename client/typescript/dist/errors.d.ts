@@ -1,4 +1,4 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];
@@ -9,6 +9,9 @@ export declare class TallyringError extends Error {
 }
 /** No region responded in time. */
 export declare class Unreachable extends TallyringError {
+}
+/** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
+export declare class BadCertificate extends Unreachable {
 }
 /** The outbox or tally is full; the entries were not queued. */
 export declare class OutboxFull extends TallyringError {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.
@@ -15,6 +15,9 @@ export class TallyringError extends Error {
 }
 /** No region responded in time. */
 export class Unreachable extends TallyringError {
+}
+/** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
+export class BadCertificate extends Unreachable {
 }
 /** The outbox or tally is full; the entries were not queued. */
 export class OutboxFull extends TallyringError {

@@ -1,12 +1,32 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
-import { Refused, Unreachable } from "./errors.js";
+import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
+/** By Node's error code. Browsers do not reveal why a connection failed. */
+const CERTIFICATE_CAUSES = [
+    [/CERT_HAS_EXPIRED/, "has expired; renew it"],
+    [/CERT_NOT_YET_VALID/, "is not valid yet; check the clocks"],
+    [/CERT_ALTNAME_INVALID/, "is for another host name; use a name that it lists, or reissue it"],
+    [
+        /SELF_SIGNED_CERT|UNABLE_TO_VERIFY_LEAF|UNABLE_TO_GET_ISSUER|CERT_SIGNATURE_FAILURE/,
+        "is from an unknown CA; pass the ring's CA to withCaFile from tallyring-client/tls",
+    ],
+];
+/** Explain a failed request. `fetch` itself says only "fetch failed". */
+export function unreachable(url, cause) {
+    const reason = cause?.cause ?? cause;
+    for (const [code, text] of CERTIFICATE_CAUSES)
+        if (code.test(reason?.code))
+            return new BadCertificate(`the TLS certificate of ${url} ${text} (${reason})`, { cause });
+    if (/wrong version number|packet length too long/.test(reason))
+        return new Unreachable(`${url} does not serve TLS; check its port`, { cause });
+    return new Unreachable(`${url} did not respond: ${reason}`, { cause });
+}
 /**
  * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
  * turn a write into a read that succeeds.
  */
-export async function send(url, request) {
+export async function send(fetch, url, request) {
     const method = request.method?.toUpperCase();
     if (method === "GET")
         return fetch(url, request);

@@ -1,19 +1,30 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
+// Made by `make typescript` from c9a5789f51709e10
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
  */
 import type { components } from "../api.js";
 import type { OnRefused, Outbox, Tally } from "./delivery.js";
-import { type Entry } from "./errors.js";
+import { BadCertificate } from "./errors.js";
+import type { Entry } from "./errors.js";
+import { type Fetch } from "./http.js";
+import { type Imported, type Rows } from "./importing.js";
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, type Fetch, type Imported };
 type Schemas = components["schemas"];
+/** A number, or values by name on boards with `columns`. */
+export type Score = number | Record<string, number>;
+/** A response whose scores have type S: `top<{ points: number }>("league")` for columns. */
+type Scored<T, S> = unknown extends T ? T : [Score] extends [T] ? S | Extract<T, null | undefined> : ScoredFields<T, S>;
+type ScoredFields<T, S> = T extends object ? {
+    [K in keyof T]: Scored<T[K], S>;
+} : T;
 /**
  * The result of a write. If `queued`, it is in the outbox and has no score or position yet.
  * `region` is the URL of the agent that accepted it; reads with `after` try it first.
  */
-export type Written = Schemas["EntryAnswer"] & {
+export type Written<S = number> = Scored<Schemas["EntryAnswer"], S> & {
     position?: string;
     region?: string;
     queued?: boolean;
@@ -22,19 +33,35 @@ export type Written = Schemas["EntryAnswer"] & {
 type Read = {
     includes_after: boolean;
 };
-export type Rank = Schemas["MemberAnswer"] & Read;
-export type Page = Schemas["PageAnswer"] & Read;
-export type Among = Schemas["AmongAnswer"] & Read;
-export type Board = Schemas["BoardAnswer"];
+export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
+export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
+export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
     windows?: (string | Schemas["WindowSpec"])[];
+};
+/** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
+export type BoardChanges = {
+    [K in keyof Definition]?: Definition[K] | null;
+};
+export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+/** The result of setting or removing a score. Pass it as `after` like any other write. */
+export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
+    region: string;
+};
+/** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
+export type Correction = {
+    window?: string;
+    reason?: string;
+    at?: number | string;
+    key?: string;
 };
 /** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = {
     window?: string;
     after?: Pick<Written, "position" | "region"> | string;
 };
-type Query = Record<string, string | number | undefined>;
+type Query = Record<string, string | number | boolean | undefined>;
 type Options = {
     body?: unknown;
     query?: Query;
@@ -54,6 +81,8 @@ export type Settings = {
     outbox?: Outbox;
     /** By default the entry is logged. */
     onRefused?: OnRefused;
+    /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+    fetch?: Fetch;
 };
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
@@ -61,11 +90,11 @@ export type Settings = {
  */
 export declare class Client {
     #private;
-    constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused }?: Settings);
+    constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused, fetch }?: Settings);
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add(board: string, member: string, amount?: number, given?: Partial<Entry>): Promise<Written>;
+    add<S = number>(board: string, member: string, amount?: Score, given?: Partial<Entry>): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
-    score(board: string, member: string, score: number, given?: Partial<Entry>): Promise<Written>;
+    score<S = number>(board: string, member: string, score: Score, given?: Partial<Entry>): Promise<Written<S>>;
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
     like(board: string, member: string, actor: string): Promise<Written>;
     /** Remove a like. */
@@ -77,7 +106,25 @@ export declare class Client {
      * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
      * are queued, to keep their order.
      */
-    write(given: Entry): Promise<Written>;
+    write<S = number>(given: Entry): Promise<Written<S>>;
+    /** Remove a member's score from one window, or by default from all open windows. */
+    removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;
+    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    setScore<S = number>(board: string, member: string, score: Score, options: Correction & {
+        reason: string;
+    }): Promise<Corrected<S>>;
+    /**
+     * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+     * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+     */
+    importScores(board: string, rows: Rows<Schemas["ImportedScore"]>, { window, dryRun }?: {
+        window?: string | undefined;
+        dryRun?: boolean | undefined;
+    }): Promise<Imported>;
+    /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+    importResults(board: string, rows: Rows<Schemas["ImportedResult"]>, { dryRun }?: {
+        dryRun?: boolean | undefined;
+    }): Promise<Imported>;
     /** Queue entries in the outbox. They are sent in batches in the background. */
     sendLater(...entries: Entry[]): Promise<void>;
     /** Aggregates frequent increments in memory and sends them once per second. */
@@ -89,25 +136,28 @@ export declare class Client {
      * are passed to `onRefused`.
      */
     close(): Promise<void>;
-    /** A member's rank, with `around` neighbors on each side. */
-    rank(board: string, member: string, given?: Reading & {
+    /** A member's rank, with `around` neighbors on each side. `details: false` omits `data`. */
+    rank<S = number>(board: string, member: string, given?: Reading & {
         around?: number;
-    }): Promise<Rank>;
+        details?: boolean;
+    }): Promise<Rank<S>>;
+    /** The rank that a score would have, without writing it. */
+    rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
     /** The best `limit` members, skipping the first `offset`. */
-    top(board: string, given?: Reading & {
+    top<S = number>(board: string, given?: Reading & {
         limit?: number;
         offset?: number;
-    }): Promise<Page>;
+    }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
-    pages(board: string, given?: Reading & {
+    pages<S = number>(board: string, given?: Reading & {
         limit?: number;
-    }): AsyncGenerator<Page>;
+    }): AsyncGenerator<Page<S>>;
     /** Yield the top page now and on every change, failing over between regions. */
-    live(board: string, given?: Reading & {
+    live<S = number>(board: string, given?: Reading & {
         limit?: number;
-    }): AsyncGenerator<Page>;
+    }): AsyncGenerator<Page<S>>;
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-    among(board: string, members: string[], given?: Reading): Promise<Among>;
+    among<S = number>(board: string, members: string[], given?: Reading): Promise<Among<S>>;
     /** A counter's value; 0 if it was never written. */
     counter(name: string, given?: Pick<Reading, "after">): Promise<number>;
     /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
@@ -115,9 +165,11 @@ export declare class Client {
     /** Whether an actor likes a member. */
     isLiked(board: string, member: string, actor: string, given?: Reading): Promise<boolean>;
     /** Create a board or replace its definition. Repeating a definition has no effect. */
-    define(board: string, definition: Definition): Promise<Board>;
+    define<S = number>(board: string, definition: Definition): Promise<Board<S>>;
+    /** Change only the named fields of a board's definition. */
+    update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>>;
     /** A board with its definition. */
-    board(board: string): Promise<Board>;
+    board<S = number>(board: string): Promise<Board<S>>;
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.

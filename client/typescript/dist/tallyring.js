@@ -1,8 +1,10 @@
-// Made by `make typescript` from c2801bd7c74ca1c3
-import { Delivery, MemoryOutbox, made } from "./delivery.js";
-import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
-import { errorOf, send } from "./http.js";
+// Made by `make typescript` from c9a5789f51709e10
+import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
+import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import { errorOf, send, unreachable } from "./http.js";
+import { importRows } from "./importing.js";
 export { OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate };
 const ANSWER_MS = 5_000; // of one try
 const SILENCE_MS = 40_000; // of a live stream, which says something every 15 s
 const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
@@ -41,6 +43,7 @@ class Call {
     #error = new Unreachable("all regions failed recently");
     #refusedUntil = new Map();
     #worse = []; // could not read what another one may
+    #untrusted = new Set();
     #isDefinite = true; // no try of it may have been carried out
     regions;
     /** Of the last try. */
@@ -97,7 +100,11 @@ class Call {
         if (error instanceof Refused)
             error.problem.definite = this.#isDefinite;
         if (!(error instanceof Refused)) {
-            if (!this.repeatable)
+            if (error instanceof BadCertificate)
+                this.#untrusted.add(region); // nothing was sent
+            else if (!this.repeatable)
+                throw error;
+            if (this.#untrusted.size === this.regions.length)
                 throw error;
             if (this.#began < region.failedAt)
                 return; // those that failed together are one
@@ -151,15 +158,18 @@ export class Client {
     #headers;
     #timeoutMs;
     #afterMs;
+    #fetch;
+    #correctionUs = 0;
     #keeps;
     #delivery;
     #keyless = new Map(); // boards that take no keys, and until when
-    constructor(urls, { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log } = {}) {
+    constructor(urls, { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = {}) {
         this.#regions = [urls].flat().map((url) => new Region(url.replace(/\/$/, "")));
         if (!this.#regions.length)
             throw new TypeError("at least one agent URL is required");
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
         this.#timeoutMs = timeoutMs;
+        this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
         this.#afterMs = afterMs;
         this.#keeps = outbox !== undefined;
         const writeAll = (entries) => this.#writeAll(entries);
@@ -216,6 +226,26 @@ export class Client {
             throw error;
         }
     }
+    /** Remove a member's score from one window, or by default from all open windows. */
+    removeScore(board, member, options = {}) {
+        return this.#correct("DELETE", board, member, { query: this.#identified(options) });
+    }
+    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    setScore(board, member, score, options) {
+        const { window, ...fields } = this.#identified(options);
+        return this.#correct("PUT", board, member, { query: { window }, body: { ...fields, score } });
+    }
+    /**
+     * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+     * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+     */
+    importScores(board, rows, { window = "all", dryRun = false } = {}) {
+        return importRows(this.#importer(board, "scores", dryRun), rows, window);
+    }
+    /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+    importResults(board, rows, { dryRun = false } = {}) {
+        return importRows(this.#importer(board, "results", dryRun), rows, null);
+    }
     /** Queue entries in the outbox. They are sent in batches in the background. */
     async sendLater(...entries) {
         await this.#started().put(entries.map(made));
@@ -242,10 +272,16 @@ export class Client {
             throw new TallyringError("this client is closed");
         return this.#delivery;
     }
-    /** A member's rank, with `around` neighbors on each side. */
+    /** A member's rank, with `around` neighbors on each side. `details: false` omits `data`. */
     rank(board, member, given = {}) {
-        const query = { window: given.window, neighbors: given.around };
+        const query = { window: given.window, neighbors: given.around, details: given.details };
         return this.#read(given, "GET", path("boards", board, "entries", member), { query });
+    }
+    /** The rank that a score would have, without writing it. */
+    rankOfScore(board, score, given = {}) {
+        const columns = Object.entries(score).map(([name, value]) => `${name}=${value}`);
+        const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
+        return this.#read(given, "GET", path("boards", board, "rank"), { query });
     }
     /** The best `limit` members, skipping the first `offset`. */
     top(board, given = {}) {
@@ -287,7 +323,7 @@ export class Client {
                 const query = { window: given.window, limit: given.limit ?? 10, after };
                 const url = region.url + path("boards", board, "live") + search(query);
                 const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-                const response = await fetch(url, { headers, signal: silence.signal });
+                const response = await this.#fetch(url, { headers, signal: silence.signal });
                 if (!response.ok || !response.body)
                     throw await errorOf(response);
                 lacks = undefined;
@@ -315,7 +351,7 @@ export class Client {
                 }
             }
             catch (error) {
-                const broken = silence.signal.aborted && lacks ? lacks : unreachable(region, error);
+                const broken = silence.signal.aborted && lacks ? lacks : unreachable(region.url, error);
                 failure = error instanceof TallyringError ? error : broken;
             }
             finally {
@@ -356,8 +392,11 @@ export class Client {
     }
     /** Create a board or replace its definition. Repeating a definition has no effect. */
     define(board, definition) {
-        const windows = definition.windows?.map((its) => typeof its === "string" ? { name: its } : its);
-        return this.request("PUT", path("boards", board), { body: { ...definition, windows } });
+        return this.request("PUT", path("boards", board), { body: expanded(definition) });
+    }
+    /** Change only the named fields of a board's definition. */
+    update(board, changes) {
+        return this.request("PATCH", path("boards", board), { body: expanded(changes) });
     }
     /** A board with its definition. */
     board(board) {
@@ -387,7 +426,7 @@ export class Client {
             try {
                 const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
                 const url = region.url + where + search(options.query ?? {});
-                const response = await send(url, { method, headers, body, signal });
+                const response = await send(this.#fetch, url, { method, headers, body, signal });
                 if (response.ok) {
                     const answer = await response.json();
                     call.succeeded(region);
@@ -396,7 +435,7 @@ export class Client {
                 failure = await errorOf(response);
             }
             catch (error) {
-                failure = unreachable(region, error);
+                failure = unreachable(region.url, error);
                 timedOut = error instanceof DOMException && error.name === "TimeoutError";
                 if (timedOut && leftMs < ANSWER_MS) {
                     // The call's own time is up. The region may be well, and wait for the write of `after`.
@@ -438,6 +477,26 @@ export class Client {
             const mayChange = error instanceof Refused && MAY_CHANGE.includes(error.code);
             throw after !== undefined && mayChange ? late() : error;
         }
+    }
+    /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
+    #identified(options) {
+        this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
+        const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+        return { ...options, at: options.at ?? Date.now(), key };
+    }
+    async #correct(method, board, member, options) {
+        // URL parsing removes such a segment, so the request would address another resource.
+        if ([board, member].some((name) => /^\.{0,2}$/.test(name))) {
+            const detail = 'board and member must not be empty, "." or ".."';
+            throw new Refused({ code: "malformed", detail, definite: true }, 400, 0);
+        }
+        const call = new Call(this.#regions, nowMs() + this.#timeoutMs);
+        const where = path("boards", board, "entries", member);
+        return { ...(await this.#answer(call, method, where, options)), region: call.region.url };
+    }
+    #importer(board, kind, dryRun) {
+        const where = path("boards", board, "import", kind);
+        return (entries, window) => this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
     }
     async #write(entry, waitMaxMs = Infinity) {
         const endsAt = nowMs() + this.#timeoutMs;
@@ -520,8 +579,12 @@ function late() {
     const problem = { code: "too_stale", detail: "timed out waiting for the write" };
     return new Refused(problem, 503, 1_000);
 }
-function unreachable(region, cause) {
-    return new Unreachable(`${region.url} did not respond: ${cause}`, { cause });
+/** Expand windows that are given by name alone. */
+function expanded(definition) {
+    if (!definition.windows)
+        return definition;
+    const windows = definition.windows.map((name) => (typeof name === "string" ? { name } : name));
+    return { ...definition, windows };
 }
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */
 async function* events(body) {

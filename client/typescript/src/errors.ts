@@ -23,6 +23,9 @@ export class TallyringError extends Error {
 /** No region responded in time. */
 export class Unreachable extends TallyringError {}
 
+/** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
+export class BadCertificate extends Unreachable {}
+
 /** The outbox or tally is full; the entries were not queued. */
 export class OutboxFull extends TallyringError {}
 

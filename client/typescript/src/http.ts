@@ -1,13 +1,37 @@
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
-import { Refused, type TallyringError, Unreachable } from "./errors.js";
+import { BadCertificate, Refused, type TallyringError, Unreachable } from "./errors.js";
 
 const REDIRECTS_MAX = 20;
+/** By Node's error code. Browsers do not reveal why a connection failed. */
+const CERTIFICATE_CAUSES: [RegExp, string][] = [
+  [/CERT_HAS_EXPIRED/, "has expired; renew it"],
+  [/CERT_NOT_YET_VALID/, "is not valid yet; check the clocks"],
+  [/CERT_ALTNAME_INVALID/, "is for another host name; use a name that it lists, or reissue it"],
+  [
+    /SELF_SIGNED_CERT|UNABLE_TO_VERIFY_LEAF|UNABLE_TO_GET_ISSUER|CERT_SIGNATURE_FAILURE/,
+    "is from an unknown CA; pass the ring's CA to withCaFile from tallyring-client/tls",
+  ],
+];
+
+/** The subset of `fetch` that the client uses. */
+export type Fetch = (url: string, request: RequestInit) => Promise<Response>;
+
+/** Explain a failed request. `fetch` itself says only "fetch failed". */
+export function unreachable(url: string, cause: any): Unreachable {
+  const reason = cause?.cause ?? cause;
+  for (const [code, text] of CERTIFICATE_CAUSES)
+    if (code.test(reason?.code))
+      return new BadCertificate(`the TLS certificate of ${url} ${text} (${reason})`, { cause });
+  if (/wrong version number|packet length too long/.test(reason))
+    return new Unreachable(`${url} does not serve TLS; check its port`, { cause });
+  return new Unreachable(`${url} did not respond: ${reason}`, { cause });
+}
 
 /**
  * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
  * turn a write into a read that succeeds.
  */
-export async function send(url: string, request: RequestInit): Promise<Response> {
+export async function send(fetch: Fetch, url: string, request: RequestInit): Promise<Response> {
   const method = request.method?.toUpperCase();
   if (method === "GET") return fetch(url, request);
   const keepsMethod = method === "POST" ? [307, 308] : [301, 302, 307, 308];

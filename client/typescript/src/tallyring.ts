@@ -3,36 +3,55 @@
  * Response types are generated from the OpenAPI document (api.d.ts).
  */
 import type { components } from "../api.js";
-import { Delivery, MemoryOutbox, made } from "./delivery.js";
+import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import type { OnRefused, Outbox, Tally } from "./delivery.js";
-import { type Entry, Refused, TallyringError, Unreachable, passes } from "./errors.js";
-import { errorOf, send } from "./http.js";
+import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import type { Entry } from "./errors.js";
+import { type Fetch, errorOf, send, unreachable } from "./http.js";
+import { type Imported, type Rows, importRows } from "./importing.js";
 
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, type Fetch, type Imported };
 
 type Schemas = components["schemas"];
+/** A number, or values by name on boards with `columns`. */
+export type Score = number | Record<string, number>;
+/** A response whose scores have type S: `top<{ points: number }>("league")` for columns. */
+type Scored<T, S> = unknown extends T
+  ? T
+  : [Score] extends [T]
+    ? S | Extract<T, null | undefined>
+    : ScoredFields<T, S>;
+type ScoredFields<T, S> = T extends object ? { [K in keyof T]: Scored<T[K], S> } : T;
 /**
  * The result of a write. If `queued`, it is in the outbox and has no score or position yet.
  * `region` is the URL of the agent that accepted it; reads with `after` try it first.
  */
-export type Written = Schemas["EntryAnswer"] & {
+export type Written<S = number> = Scored<Schemas["EntryAnswer"], S> & {
   position?: string;
   region?: string;
   queued?: boolean;
 };
 /** `includes_after` is false if waiting for the `after` write timed out. */
 type Read = { includes_after: boolean };
-export type Rank = Schemas["MemberAnswer"] & Read;
-export type Page = Schemas["PageAnswer"] & Read;
-export type Among = Schemas["AmongAnswer"] & Read;
-export type Board = Schemas["BoardAnswer"];
+export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
+export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
+export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
   windows?: (string | Schemas["WindowSpec"])[];
 };
+/** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
+export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };
+export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+/** The result of setting or removing a score. Pass it as `after` like any other write. */
+export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };
+/** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
+export type Correction = { window?: string; reason?: string; at?: number | string; key?: string };
 /** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = { window?: string; after?: Pick<Written, "position" | "region"> | string };
-type Query = Record<string, string | number | undefined>;
+type Query = Record<string, string | number | boolean | undefined>;
 type Options = {
   body?: unknown;
   query?: Query;
@@ -77,6 +96,7 @@ class Call {
   #error: TallyringError = new Unreachable("all regions failed recently");
   #refusedUntil = new Map<Region, number>();
   #worse: Region[] = []; // could not read what another one may
+  #untrusted = new Set<Region>();
   #isDefinite = true; // no try of it may have been carried out
   readonly regions: Region[];
   /** Of the last try. */
@@ -138,7 +158,9 @@ class Call {
     this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
     if (error instanceof Refused) error.problem.definite = this.#isDefinite;
     if (!(error instanceof Refused)) {
-      if (!this.repeatable) throw error;
+      if (error instanceof BadCertificate) this.#untrusted.add(region); // nothing was sent
+      else if (!this.repeatable) throw error;
+      if (this.#untrusted.size === this.regions.length) throw error;
       if (this.#began < region.failedAt) return; // those that failed together are one
       region.failedAt = now;
       region.failures += 1;
@@ -190,6 +212,8 @@ export type Settings = {
   outbox?: Outbox;
   /** By default the entry is logged. */
   onRefused?: OnRefused;
+  /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+  fetch?: Fetch;
 };
 
 /**
@@ -201,18 +225,21 @@ export class Client {
   readonly #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
+  readonly #fetch: Fetch;
+  #correctionUs = 0;
   readonly #keeps: boolean;
   readonly #delivery: Delivery;
   readonly #keyless = new Map<string, number>(); // boards that take no keys, and until when
 
   constructor(
     urls: string | string[],
-    { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log }: Settings = {},
+    { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch }: Settings = {},
   ) {
     this.#regions = [urls].flat().map((url) => new Region(url.replace(/\/$/, "")));
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
     this.#timeoutMs = timeoutMs;
+    this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
     this.#afterMs = afterMs;
     this.#keeps = outbox !== undefined;
     const writeAll = (entries: Entry[]) => this.#writeAll(entries);
@@ -221,18 +248,23 @@ export class Client {
   }
 
   /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-  add(board: string, member: string, amount = 1, given: Partial<Entry> = {}): Promise<Written> {
-    return this.write({ board, member, add: amount, ...given });
+  add<S = number>(
+    board: string,
+    member: string,
+    amount: Score = 1,
+    given: Partial<Entry> = {},
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, add: amount, ...given });
   }
 
   /** Report a member's result on a `best` or `latest` board. */
-  score(
+  score<S = number>(
     board: string,
     member: string,
-    score: number,
+    score: Score,
     given: Partial<Entry> = {},
-  ): Promise<Written> {
-    return this.write({ board, member, score, ...given });
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, score, ...given });
   }
 
   /** Record a like on a `distinct` board, or a visit on a `unique` board. */
@@ -255,7 +287,7 @@ export class Client {
    * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
    * are queued, to keep their order.
    */
-  async write(given: Entry): Promise<Written> {
+  async write<S = number>(given: Entry): Promise<Written<S>> {
     const entry = made(given);
     try {
       if (!this.#keeps) return await this.#write(entry);
@@ -273,6 +305,47 @@ export class Client {
       if (error instanceof TallyringError) error.entry = entry;
       throw error;
     }
+  }
+
+  /** Remove a member's score from one window, or by default from all open windows. */
+  removeScore<S = number>(
+    board: string,
+    member: string,
+    options: Correction = {},
+  ): Promise<Corrected<S>> {
+    return this.#correct("DELETE", board, member, { query: this.#identified(options) });
+  }
+
+  /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+  setScore<S = number>(
+    board: string,
+    member: string,
+    score: Score,
+    options: Correction & { reason: string },
+  ): Promise<Corrected<S>> {
+    const { window, ...fields } = this.#identified(options);
+    return this.#correct("PUT", board, member, { query: { window }, body: { ...fields, score } });
+  }
+
+  /**
+   * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+   * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+   */
+  importScores(
+    board: string,
+    rows: Rows<Schemas["ImportedScore"]>,
+    { window = "all", dryRun = false } = {},
+  ): Promise<Imported> {
+    return importRows(this.#importer(board, "scores", dryRun), rows, window);
+  }
+
+  /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+  importResults(
+    board: string,
+    rows: Rows<Schemas["ImportedResult"]>,
+    { dryRun = false } = {},
+  ): Promise<Imported> {
+    return importRows(this.#importer(board, "results", dryRun), rows, null);
   }
 
   /** Queue entries in the outbox. They are sent in batches in the background. */
@@ -305,22 +378,39 @@ export class Client {
     return this.#delivery;
   }
 
-  /** A member's rank, with `around` neighbors on each side. */
-  rank(board: string, member: string, given: Reading & { around?: number } = {}): Promise<Rank> {
-    const query = { window: given.window, neighbors: given.around };
+  /** A member's rank, with `around` neighbors on each side. `details: false` omits `data`. */
+  rank<S = number>(
+    board: string,
+    member: string,
+    given: Reading & { around?: number; details?: boolean } = {},
+  ): Promise<Rank<S>> {
+    const query = { window: given.window, neighbors: given.around, details: given.details };
     return this.#read(given, "GET", path("boards", board, "entries", member), { query });
   }
 
+  /** The rank that a score would have, without writing it. */
+  rankOfScore<S = number>(board: string, score: Score, given: Reading = {}): Promise<ScoreRank<S>> {
+    const columns = Object.entries(score).map(([name, value]) => `${name}=${value}`);
+    const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
+    return this.#read(given, "GET", path("boards", board, "rank"), { query });
+  }
+
   /** The best `limit` members, skipping the first `offset`. */
-  top(board: string, given: Reading & { limit?: number; offset?: number } = {}): Promise<Page> {
+  top<S = number>(
+    board: string,
+    given: Reading & { limit?: number; offset?: number } = {},
+  ): Promise<Page<S>> {
     const query = { window: given.window, limit: given.limit ?? 10, offset: given.offset };
     return this.#read(given, "GET", path("boards", board, "entries"), { query });
   }
 
   /** Yield all pages, best first. A member whose score does not change appears once. */
-  async *pages(board: string, given: Reading & { limit?: number } = {}): AsyncGenerator<Page> {
+  async *pages<S = number>(
+    board: string,
+    given: Reading & { limit?: number } = {},
+  ): AsyncGenerator<Page<S>> {
     const limit = given.limit ?? PAGE;
-    let page = await this.top(board, { ...given, limit });
+    let page = await this.top<S>(board, { ...given, limit });
     yield page;
     while (page.next !== null) {
       const query = { window: page.window, limit, cursor: page.next };
@@ -330,7 +420,10 @@ export class Client {
   }
 
   /** Yield the top page now and on every change, failing over between regions. */
-  async *live(board: string, given: Reading & { limit?: number } = {}): AsyncGenerator<Page> {
+  async *live<S = number>(
+    board: string,
+    given: Reading & { limit?: number } = {},
+  ): AsyncGenerator<Page<S>> {
     const { position, region: first } = sought(given.after);
     const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
     const lateAt = nowMs() + this.#afterMs;
@@ -353,7 +446,7 @@ export class Client {
         const query = { window: given.window, limit: given.limit ?? 10, after };
         const url = region.url + path("boards", board, "live") + search(query);
         const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-        const response = await fetch(url, { headers, signal: silence.signal });
+        const response = await this.#fetch(url, { headers, signal: silence.signal });
         if (!response.ok || !response.body) throw await errorOf(response);
         lacks = undefined;
         waitAtMost(SILENCE_MS);
@@ -377,7 +470,7 @@ export class Client {
           waitAtMost(lacks ? call.elsewhereMs() : SILENCE_MS);
         }
       } catch (error) {
-        const broken = silence.signal.aborted && lacks ? lacks : unreachable(region, error);
+        const broken = silence.signal.aborted && lacks ? lacks : unreachable(region.url, error);
         failure = error instanceof TallyringError ? error : broken;
       } finally {
         clearTimeout(timer);
@@ -388,7 +481,7 @@ export class Client {
   }
 
   /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-  among(board: string, members: string[], given: Reading = {}): Promise<Among> {
+  among<S = number>(board: string, members: string[], given: Reading = {}): Promise<Among<S>> {
     const options = { body: { members }, query: { window: given.window } };
     return this.#read(given, "POST", path("boards", board, "among"), options);
   }
@@ -425,15 +518,17 @@ export class Client {
   }
 
   /** Create a board or replace its definition. Repeating a definition has no effect. */
-  define(board: string, definition: Definition): Promise<Board> {
-    const windows = definition.windows?.map((its) =>
-      typeof its === "string" ? { name: its } : its,
-    );
-    return this.request("PUT", path("boards", board), { body: { ...definition, windows } });
+  define<S = number>(board: string, definition: Definition): Promise<Board<S>> {
+    return this.request("PUT", path("boards", board), { body: expanded(definition) });
+  }
+
+  /** Change only the named fields of a board's definition. */
+  update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>> {
+    return this.request("PATCH", path("boards", board), { body: expanded(changes) });
   }
 
   /** A board with its definition. */
-  board(board: string): Promise<Board> {
+  board<S = number>(board: string): Promise<Board<S>> {
     return this.request("GET", path("boards", board));
   }
 
@@ -462,7 +557,7 @@ export class Client {
       try {
         const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
         const url = region.url + where + search(options.query ?? {});
-        const response = await send(url, { method, headers, body, signal });
+        const response = await send(this.#fetch, url, { method, headers, body, signal });
         if (response.ok) {
           const answer = await response.json();
           call.succeeded(region);
@@ -470,7 +565,7 @@ export class Client {
         }
         failure = await errorOf(response);
       } catch (error) {
-        failure = unreachable(region, error);
+        failure = unreachable(region.url, error);
         timedOut = error instanceof DOMException && error.name === "TimeoutError";
         if (timedOut && leftMs < ANSWER_MS) {
           // The call's own time is up. The region may be well, and wait for the write of `after`.
@@ -515,7 +610,31 @@ export class Client {
     }
   }
 
-  async #write(entry: Entry, waitMaxMs = Infinity): Promise<Written> {
+  /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
+  #identified(options: Correction): Correction {
+    this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
+    const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+    return { ...options, at: options.at ?? Date.now(), key };
+  }
+
+  async #correct(method: string, board: string, member: string, options: Options): Promise<any> {
+    // URL parsing removes such a segment, so the request would address another resource.
+    if ([board, member].some((name) => /^\.{0,2}$/.test(name))) {
+      const detail = 'board and member must not be empty, "." or ".."';
+      throw new Refused({ code: "malformed", detail, definite: true }, 400, 0);
+    }
+    const call = new Call(this.#regions, nowMs() + this.#timeoutMs);
+    const where = path("boards", board, "entries", member);
+    return { ...(await this.#answer(call, method, where, options)), region: call.region.url };
+  }
+
+  #importer(board: string, kind: string, dryRun: boolean) {
+    const where = path("boards", board, "import", kind);
+    return (entries: object[], window?: string) =>
+      this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
+  }
+
+  async #write(entry: Entry, waitMaxMs = Infinity): Promise<Written<any>> {
     const endsAt = nowMs() + this.#timeoutMs;
     for (;;) {
       const { board, ...body } = this.#document(entry);
@@ -599,8 +718,11 @@ function late(): Refused {
   return new Refused(problem, 503, 1_000);
 }
 
-function unreachable(region: Region, cause: unknown): Unreachable {
-  return new Unreachable(`${region.url} did not respond: ${cause}`, { cause });
+/** Expand windows that are given by name alone. */
+function expanded(definition: BoardChanges): object {
+  if (!definition.windows) return definition;
+  const windows = definition.windows.map((name) => (typeof name === "string" ? { name } : name));
+  return { ...definition, windows };
 }
 
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */

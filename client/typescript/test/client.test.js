@@ -1,5 +1,6 @@
-// Run by tests/integration/test_client_typescript.py, which gives two regions' URLs and loses
-// answers of the first one meanwhile.
+// Run by tests/integration/test_client_typescript.py, which passes the URLs of two regions, a lossy
+// link to the first, and a closed port. Most tests use one region: after a failover they would race
+// with replication.
 import assert from "node:assert/strict";
 import { appendFile, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
@@ -12,8 +13,9 @@ import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
 import { MemoryOutbox } from "../dist/delivery.js";
 import { FileOutbox } from "tallyring-client/file-outbox";
 
-const urls = process.argv.slice(2);
-const game = new Client(urls);
+const [eu, us, lossy, closed] = process.argv.slice(2);
+const patient = { timeoutMs: 60_000, afterMs: 30_000 };
+const game = new Client(eu, patient);
 
 /** Start a region that answers as a test has it, or not at all; returns its URL. */
 async function region(answer) {
@@ -29,12 +31,15 @@ async function region(answer) {
 
 test("each write counts once while answers are lost", async () => {
   await game.define("once", { rule: "sum", windows: ["all", { name: "day" }] });
-  const writes = Array.from({ length: 50 }, (_, n) => () => game.add("once", `m${n % 5}`, n));
+  await new Client(us, patient).top("once", { after: await game.add("once", "more", 0) });
+  const flaky = new Client([lossy, us], patient);
+  const writes = Array.from({ length: 50 }, (_, n) => () => flaky.add("once", `m${n % 5}`, n));
   let written;
   const duplicates = [];
   while (writes.length || !duplicates.length) {
-    const next = writes.pop() ?? (() => game.add("once", "more", 0));
+    const next = writes.pop() ?? (() => flaky.add("once", "more", 0));
     written = await next();
+    await game.top("once", { after: written });
     if (written.duplicate) duplicates.push(written);
   }
   const shown = [];
@@ -64,6 +69,47 @@ test("reads and writes have the names of the Python client", async () => {
   const counted = await game.count("visits", 3);
   assert.equal(await game.counter("visits", { after: counted }), 3);
   assert.equal((await game.board("laps")).definition.order, "low");
+});
+
+test("corrections apply in call order, even within one millisecond", async (t) => {
+  await game.define("fixed", { rule: "sum", decimals: 1 });
+  const now = Date.now();
+  t.mock.method(Date, "now", () => now);
+  const flaky = new Client(lossy, patient);
+  for (const score of [9.5, 3, 7, 1.5]) {
+    const set = await flaky.setScore("fixed", "ann", score, { reason: "appeal" });
+    assert.equal((await game.rank("fixed", "ann", { after: set, details: false })).score, score);
+    assert.deepEqual((await flaky.removeScore("fixed", "ann")).score, { all: null });
+  }
+  await assert.rejects(game.removeScore("fixed", ".."), { code: "malformed" });
+  for (let n = 0; n < 100_000; n++) game.tally.add("fixed", "bob", 0.1);
+  await game.flush();
+  assert.equal((await game.add("fixed", "bob", 0.5)).score.all, 10_000.5);
+});
+
+test("columns, calendars and partial updates", async () => {
+  const columns = ["points", "diff"].map((name) => ({ name, min: -9, max: 9 }));
+  const windows = ["all", { name: "week", week_start: "sunday", reset_hour: 4 }];
+  const before = await game.define("league", { rule: "sum", columns, windows });
+  const after = await game.add("league", "ann", { points: 3 });
+  assert.deepEqual(after.score.all, { points: 3, diff: 0 });
+  assert.equal((await game.rankOfScore("league", { points: 3, diff: -1 }, { after })).rank, 2);
+  const { definition } = await game.update("league", { ties: "member" });
+  assert.deepEqual(definition, { ...before.definition, ties: "member" });
+});
+
+test("imports count once and report rejected rows by input position", async () => {
+  await game.define("old", { rule: "best" });
+  const rows = Array.from({ length: 1_003 }, (_, n) => ({ member: `m${n}`, score: 1_001 - n }));
+  await game.importScores("old", rows, { dryRun: true });
+  const { imported, refused } = await game.importScores("old", rows.values());
+  assert.deepEqual([imported, refused[0].index, refused[0].code], [1_002, 1_002, "out_of_range"]);
+  assert.equal((await game.importScores("old", rows)).unchanged, 1_002);
+  await game.define("races", { rule: "sum", results: "keep", best_of: 2 });
+  const results = [9, 1, 6].map((score) => ({ member: "ann", score, at: 1e12, key: `r${score}` }));
+  assert.equal((await game.importResults("races", results)).imported, 3);
+  const after = await game.add("races", "ann", 2);
+  assert.equal((await game.rankOfScore("races", 15, { after })).tied, 1);
 });
 
 test("a trend board gets no key", async () => {
@@ -186,7 +232,7 @@ test("errors have codes, and a write that failed can be sent again", async () =>
     game.score("laps", "ann", -1),
     (error) => error instanceof Refused && error.status === 422,
   );
-  const away = new Client("http://127.0.0.1:1", { timeoutMs: 100 });
+  const away = new Client(closed, { timeoutMs: 100 });
   const entry = { board: "once", member: "eve", add: 1, at: null, key: undefined };
   const error = await away.write(entry).catch((its) => its);
   assert.ok(error instanceof Unreachable);
@@ -195,18 +241,19 @@ test("errors have codes, and a write that failed can be sent again", async () =>
 });
 
 test("a read goes on without a write that no region has", async () => {
-  const quick = new Client(urls, { afterMs: 300, timeoutMs: 3_000 });
+  const quick = new Client(eu, { afterMs: 300 });
   const known = await quick.add("once", "old", 7);
+  assert.equal((await game.rank("once", "old", { after: known })).includes_after, true);
   const lost = { position: known.position.replace(/^[0-9a-f]+/, "1234") };
   const old = await quick.rank("once", "old", { after: lost });
   assert.deepEqual([old.score, old.includes_after], [7, false]);
-  assert.equal((await quick.rank("once", "old", { after: known })).includes_after, true);
   for await (const top of quick.live("once", { after: lost })) {
     assert.equal(top.includes_after, false);
     break;
   }
   await assert.rejects(quick.rank("once", "who", { after: lost }), { code: "too_stale" });
-  await assert.rejects(quick.counter("visits", { after: lost }), { code: "too_stale" });
+  const brief = new Client(eu, { timeoutMs: 300 });
+  await assert.rejects(brief.counter("visits", { after: lost }), { code: "too_stale" });
   await assert.rejects(quick.top("once", { limit: -1, after: {} }), { code: "malformed" });
 });
 
@@ -313,7 +360,7 @@ test("what no region takes waits in a file, for the next process", async () => {
   const file = join(folder, "outbox");
   await game.define("later", { rule: "sum", grow_only: true });
   const settings = { timeoutMs: 200, outbox: new FileOutbox(file) };
-  const away = new Client("http://127.0.0.1:1", settings);
+  const away = new Client(closed, settings);
   const queued = await away.add("later", "ann", 3);
   assert.deepEqual([queued.queued, queued.position], [true, undefined]);
   await away.sendLater(
@@ -333,7 +380,7 @@ test("what no region takes waits in a file, for the next process", async () => {
     back.push(`${entry.member} ${error.code}`);
     if (back.length === 1) throw new Error("the caller is not ready");
   };
-  const next = new Client(urls, { outbox: second, onRefused }); // it is free now
+  const next = new Client(eu, { ...patient, outbox: second, onRefused }); // it is free now
   await next.flush();
   const last = await next.add("later", "cy");
   const shown = (await next.top("later", { after: last })).entries;
@@ -406,7 +453,7 @@ test("a client ends while an entry is handed back, and takes nothing more", asyn
 test("what waits in memory alone is handed back at the end", async () => {
   const back = [];
   const onRefused = (entry, error) => back.push([entry.member, error instanceof Unreachable]);
-  const away = new Client("http://127.0.0.1:1", { timeoutMs: 200, onRefused });
+  const away = new Client(closed, { timeoutMs: 200, onRefused });
   away.tally.count("hits");
   await away.sendLater({ board: "later", member: "ann", add: 1 });
   await assert.rejects(away.sendLater({ board: "later", member: "big", add: 1n }), TypeError);
@@ -423,7 +470,7 @@ test("an error or a redirect from a proxy fails over", async () => {
 });
 
 test("a write follows only redirects that keep its body", async () => {
-  const redirect = (status) => region(({ url }) => [status, "", { Location: urls[1] + url }]);
+  const redirect = (status) => region(({ url }) => [status, "", { Location: us + url }]);
   const moved = new Client(await redirect(301), { timeoutMs: 900 });
   await assert.rejects(moved.count("redirected", 1), TallyringError);
   const after = await new Client(await redirect(308)).count("redirected", 10);

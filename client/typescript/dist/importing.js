@@ -1,0 +1,33 @@
+// Made by `make typescript` from c9a5789f51709e10
+import { Refused, passes } from "./errors.js";
+const BATCH_ROWS = 1_000;
+/** Send all rows and add up the responses. */
+export async function importRows(post, rows, window) {
+    const sum = { window, imported: 0, unchanged: 0, superseded: 0, closed: {}, refused: [] };
+    let sent = 0;
+    for await (const batch of batches(rows)) {
+        const response = await post(batch, sum.window ?? undefined);
+        sum.window = response.window; // an ID, so that `day` does not move at midnight
+        sum.imported += response.imported;
+        sum.unchanged += response.unchanged;
+        sum.superseded += response.superseded;
+        for (const [closed, count] of Object.entries(response.closed))
+            sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
+        for (const problem of response.refused) {
+            const error = new Refused({ ...problem, definite: false }, 0, 1_000);
+            if (passes(error))
+                throw error;
+            sum.refused.push({ ...problem, index: sent + problem.index });
+        }
+        sent += batch.length;
+    }
+    return sum;
+}
+async function* batches(rows) {
+    const batch = [];
+    for await (const row of rows)
+        if (batch.push(row) === BATCH_ROWS)
+            yield batch.splice(0);
+    if (batch.length)
+        yield batch;
+}

@@ -1,0 +1,7 @@
+// Made by `make typescript` from c9a5789f51709e10
+import type { Fetch } from "./http.js";
+/**
+ * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
+ * Redirects of GET requests are not followed.
+ */
+export declare function withCaFile(caFile: string): Fetch;
