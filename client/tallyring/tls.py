@@ -13,7 +13,7 @@ _CAUSES = {
     9: "is not valid yet; check the clocks",
     10: "has expired; renew it",
     **dict.fromkeys((2, 7, 18, 19, 20, 21), "is from an unknown CA; pass the ring's CA as ca_file"),
-    **dict.fromkeys((62, 64), "is for another host name; use a name that it lists, or reissue it"),
+    **dict.fromkeys((62, 64), "has the wrong name; use a host that it lists, or reissue it"),
 }
 _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
@@ -21,7 +21,10 @@ _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
     """Create a context that trusts only the certificates in a PEM file."""
     try:
-        return ssl.create_default_context(cafile=Path(ca_file).expanduser())
+        # PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
+        pem = Path(ca_file).expanduser().read_bytes().decode("ascii", "ignore").replace("\0", "")
+        # Empty `cadata` would select the system's CAs.
+        return ssl.create_default_context(cadata=pem + "\n")
     except ssl.SSLError as error:
         raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
     except OSError as error:

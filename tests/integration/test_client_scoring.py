@@ -87,8 +87,8 @@ async def test_imports_count_once_and_report_rejected_rows_by_input_position(gam
 
 
 async def test_imported_results_count_towards_best_of(game):
-    await game.define("races", rule="sum", results="keep", best_of=2)
-    at = datetime(2020, 1, 1, tzinfo=UTC)
+    await game.define("races", rule="sum", results="keep", best_of=2, windows=["year"])
+    at = datetime.now(UTC)
     results = [{"member": "ann", "score": n, "at": at, "key": f"r{n}"} for n in (9, 1, 6)]
     assert (await game.import_results("races", results)).imported == 3
-    assert (await game.add("races", "ann", 2)).score == {"all": 15}
+    assert (await game.add("races", "ann", 2, at=at)).score == {f"year:{at.year}": 15}

@@ -74,7 +74,11 @@ def rows(entries):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 4], ids="{} shards".format)
 async def agent(request):
-    settings = {"agent": {"clock": "manual"}, "ring": {"shards": request.param}}
+    settings = {
+        "agent": {"clock": "manual"},
+        "ring": {"shards": request.param},
+        "projection": {"sliding_s": 0.2, "trend_s": 0.2},
+    }
     async with (
         LocalRing(["eu"], settings=settings) as ring,
         AsyncClient(ring["eu"].url, clock=NOW.timestamp, timeout_s=60) as game,
@@ -111,7 +115,7 @@ async def agent(request):
         yield ring["eu"]
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=["http", "async", "sync"])
+@pytest_asyncio.fixture(loop_scope="module", params=["http", "async", "sync"])
 async def reader(request, agent):
     if request.param == "http":
         async with AsyncClient(agent.url) as client:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
@@ -6,7 +6,7 @@ const REDIRECTS_MAX = 20;
 const CERTIFICATE_CAUSES = [
     [/CERT_HAS_EXPIRED/, "has expired; renew it"],
     [/CERT_NOT_YET_VALID/, "is not valid yet; check the clocks"],
-    [/CERT_ALTNAME_INVALID/, "is for another host name; use a name that it lists, or reissue it"],
+    [/CERT_ALTNAME_INVALID/, "has the wrong name; use a host that it lists, or reissue it"],
     [
         /SELF_SIGNED_CERT|UNABLE_TO_VERIFY_LEAF|UNABLE_TO_GET_ISSUER|CERT_SIGNATURE_FAILURE/,
         "is from an unknown CA; pass the ring's CA to withCaFile from tallyring-client/tls",

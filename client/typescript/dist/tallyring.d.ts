@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";

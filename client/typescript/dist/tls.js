@@ -1,4 +1,4 @@
-// Made by `make typescript` from c9a5789f51709e10
+// Made by `make typescript` from aec14f849ad4461f
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";
@@ -10,7 +10,8 @@ const BODYLESS_STATUSES = [204, 205, 304];
  * Redirects of GET requests are not followed.
  */
 export function withCaFile(caFile) {
-    const ca = readFileSync(caFile, "utf8");
+    // PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
+    const ca = readFileSync(caFile, "latin1").replace(/[^\n -~]/g, "");
     if (!ca.includes("-----BEGIN CERTIFICATE-----"))
         throw new TypeError(`CA file ${caFile} contains no PEM certificate`);
     const agent = new Agent({ ca, keepAlive: true });

@@ -13,7 +13,8 @@ const BODYLESS_STATUSES = [204, 205, 304];
  * Redirects of GET requests are not followed.
  */
 export function withCaFile(caFile: string): Fetch {
-  const ca = readFileSync(caFile, "utf8");
+  // PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
+  const ca = readFileSync(caFile, "latin1").replace(/[^\n -~]/g, "");
   if (!ca.includes("-----BEGIN CERTIFICATE-----"))
     throw new TypeError(`CA file ${caFile} contains no PEM certificate`);
   const agent = new Agent({ ca, keepAlive: true });

@@ -105,11 +105,13 @@ test("imports count once and report rejected rows by input position", async () =
   const { imported, refused } = await game.importScores("old", rows.values());
   assert.deepEqual([imported, refused[0].index, refused[0].code], [1_002, 1_002, "out_of_range"]);
   assert.equal((await game.importScores("old", rows)).unchanged, 1_002);
-  await game.define("races", { rule: "sum", results: "keep", best_of: 2 });
-  const results = [9, 1, 6].map((score) => ({ member: "ann", score, at: 1e12, key: `r${score}` }));
+  await game.define("races", { rule: "sum", results: "keep", best_of: 2, windows: ["year"] });
+  const at = Date.now();
+  const results = [9, 1, 6].map((score) => ({ member: "ann", score, at, key: `r${score}` }));
   assert.equal((await game.importResults("races", results)).imported, 3);
-  const after = await game.add("races", "ann", 2);
-  assert.equal((await game.rankOfScore("races", 15, { after })).tied, 1);
+  const after = await game.add("races", "ann", 2, { at });
+  const [window] = Object.keys(after.score);
+  assert.equal((await game.rankOfScore("races", 15, { after, window })).tied, 1);
 });
 
 test("a trend board gets no key", async () => {
@@ -132,7 +134,7 @@ test("a board that turns into a trend gets no key any more", async () => {
 
 test("a like does not overtake what waits", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tallyring-"));
-  const orderly = new Client(urls, { outbox: new FileOutbox(join(folder, "outbox")) });
+  const orderly = new Client(eu, { outbox: new FileOutbox(join(folder, "outbox")) });
   await orderly.define("orderly", { rule: "distinct" });
   await orderly.sendLater({ board: "orderly", member: "clip", actor: "ann" });
   assert.ok((await orderly.unlike("orderly", "clip", "ann")).queued);
@@ -185,7 +187,7 @@ test("an outbox that can't be written has no entry sent twice", async () => {
 });
 
 test("a flush does not wait for what comes later", async () => {
-  const steady = new Client(urls[1]);
+  const steady = new Client(us);
   let ends = false;
   const play = async () => {
     while (!ends) {
