@@ -13,6 +13,7 @@ import aiohttp
 
 from agent.store.readers import FLUSH_QUIET_S
 from bench import requests
+from bench.direct_reader import direct_reader
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
 from bench.world import Scale
@@ -55,6 +56,7 @@ async def reads(folder: Path, scale: Scale) -> list[Figure]:
                 )
             else:
                 figures.append(Figure(name, "reads/s", (await measure(reference))[0]))
+            figures.append(await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2))
             for servers in ("one Valkey", "Cluster"):
                 for shards, aims in AIMS.items():
                     queries = {mode: QUERIES[mode] for mode in aims}

@@ -67,8 +67,10 @@ class Tally:
                     self._noted.setdefault(name, int(entry.present is True))
 
     def _note(self, name: tuple[str, str, str | None], amount: int | Decimal) -> None:
-        if not (isinstance(amount, Decimal) and amount.is_finite()):
+        if not isinstance(amount, Decimal):
             amount = index(amount)  # raises here what could not be sent
+        elif not amount.is_finite():
+            raise ValueError(f"amount: expected a finite number, got {amount}")
         with self._lock:
             if name not in self._noted and len(self._noted) >= NAMES_MAX:
                 raise OutboxFull(f"tally is full: limit {NAMES_MAX} pending entries")

@@ -39,7 +39,12 @@ async def test_its_own_tests_pass_while_answers_are_lost() -> None:
         node = await asyncio.create_subprocess_exec(
             NODE, str(FOLDER / "test/client.test.js"), *urls, stdout=asyncio.subprocess.PIPE
         )
-        output, _ = await node.communicate()
+        try:
+            output, _ = await node.communicate()
+        finally:
+            if node.returncode is None:
+                node.kill()
+                await node.wait()
         losing.cancel()
         assert node.returncode == 0, output.decode()
 
