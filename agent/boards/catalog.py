@@ -286,10 +286,6 @@ class Catalog:
         """How many boards have cells, retired ones included."""
         return len(self._boards)
 
-    def names(self) -> list[str]:
-        """The names of all boards, retired ones included."""
-        return list(self._boards)
-
     def find(self, name: str) -> Board | None:
         """The board of this name in any state, or None."""
         return self._boards.get(name)

@@ -248,7 +248,7 @@ class Backfill:
         own = self._writer.own_keys()
         change = Change()
         for key in keys:
-            if key not in own and not self.windows.owns_key(key):
+            if key not in own and self.windows.is_leftover(key):
                 change.unlink(key)
                 self._counts.leftovers += 1
         if change:

@@ -185,8 +185,10 @@ class MaterialisedWindows:
             if change.full:
                 yield change
                 change = Change()
-        for name in self.policy.catalog.names():
-            self._write_index(name, change)
+        for board in self.policy.catalog:
+            # A full Redis rejects a script that starts with SET, which would block later deletes.
+            change.unlink(self._keys.window_index(board.name))
+            self._write_index(board.name, change)
             if change.full:
                 yield change
                 change = Change()
@@ -481,8 +483,14 @@ class MaterialisedWindows:
         if window.filling is not None:
             change.remove(window.filling.key, member)
 
-    def owns_key(self, key: bytes) -> bool:
-        """Whether a key belongs to a window."""
+    def is_leftover(self, key: bytes) -> bool:
+        """Whether a key belongs to a window or board that no longer exists."""
+        indexes = self._keys.window_index("")
+        if key.startswith(indexes):
+            return not self.uses(key.removeprefix(indexes).decode(errors="replace"))
+        return key.startswith(b"lb:") and not self._owns_key(key)
+
+    def _owns_key(self, key: bytes) -> bool:
         for id_ in self._keys.windows_in(key):
             window = self.find(id_)
             if window is not None:

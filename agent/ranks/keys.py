@@ -69,7 +69,7 @@ class Keys:
     """The names of one shard's keys. All have its hash tag, so a cluster keeps them on one node.
 
     watermark, progress: the hashes with the watermark, and with that of a rebuild of everything.
-    boards, counters: patterns of all sets and hashes of boards, and of all counters.
+    boards, counters: patterns of all keys of boards, and of all counters.
     """
 
     def __init__(self, shard: int = 0) -> None:
@@ -79,7 +79,7 @@ class Keys:
         self._indexes = f"tr:{tag}:board:"
         self.watermark = f"{self._prefix}wm"
         self.progress = f"{self._prefix}wm:new"
-        self.boards = f"{self._prefix}*"
+        self.boards = f"[lt][br]:{tag}:*"  # one SCAN for windows (lb) and their indexes (tr)
         self.counters = f"ct:{tag}:*"
         self.counter_prefix = f"ct:{tag}:".encode()
 
