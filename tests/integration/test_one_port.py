@@ -9,11 +9,13 @@ from functools import partial
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from tallyring import AsyncClient
+from tallyring.redis import AsyncReader
 
 from cluster.local_ring.agent import has_loopback_addresses
 from tests.integration.command_rig import Cli
 from tests.integration.test_shards import process_at
-from tests.integration.tls_rig import POLL_S, one_port_ring
+from tests.integration.tls_rig import POLL_S, one_port_ring, ranked
 from tests.unit.documents import page
 from tests.waiting import eventually
 
@@ -28,6 +30,21 @@ async def by_shard(rig, name, metric):
     samples = [sample for family in families for sample in family.samples]
     assert all("shard" in sample.labels for sample in samples)
     return {int(s.labels["shard"]): s.value for s in samples if s.name == f"tallyring_{metric}"}
+
+
+async def check_readers(rig, name, totals):
+    """The HTTP client and the direct reader both agree with plain Python."""
+    expected = ranked(totals)
+    async with (
+        AsyncClient([rig.url(name)], ca_file=rig.ca_file) as client,
+        AsyncReader(rig.ring[name].redis_url) as direct,
+    ):
+        for reader in (client, direct):
+            top = await reader.top("b", limit=len(expected))
+            assert [(row.rank, row.member, row.score) for row in top] == expected
+            for rank, member, score in expected[::11]:
+                row = await reader.rank("b", member)
+                assert (row.rank, row.score) == (rank, score)
 
 
 @pytest.mark.skipif(not has_loopback_addresses(), reason="partitions need source addresses")
@@ -59,8 +76,12 @@ async def test_three_tls_regions_stay_exact_through_a_partition_and_killed_shard
         assert await by_shard(rig, "ap", "boot") == {0: 2, 1: 1, 2: 1, 3: 1}
         assert await by_shard(rig, "us", "boot") == {0: 1, 1: 1, 2: 2, 3: 1}
 
+        await check_readers(rig, "ap", before + isolated)
+
         ring.heal()
         await rig.converged()
+        for name in names:
+            await check_readers(rig, name, rig.totals)
 
 
 async def test_a_ring_switches_to_mutual_tls_one_agent_at_a_time(tmp_path):
