@@ -207,8 +207,8 @@ async def test_a_total_is_as_old_as_its_last_rise(regions: Regions, order: str, 
 
 
 @pytest.mark.parametrize("order", ORDERS)
-async def test_totals_beyond_what_redis_carries(regions: Regions, order: str) -> None:
-    """Regions that are parted carry totals beyond what was allowed: those rank at the limit."""
+async def test_totals_beyond_the_score_range(regions: Regions, order: str) -> None:
+    """Partitioned regions push totals beyond the range; headroom keeps their true order."""
     rules = Rules("sum", order, "first", score=(-100, 100))
     said = {
         "a": [Said("x", 100, minute(1)), Said("y", 90, minute(3)), Said("z", 50, minute(9))],
@@ -224,7 +224,7 @@ async def test_totals_beyond_what_redis_carries(regions: Regions, order: str) ->
     await regions.flush()
     await everywhere(regions, [board])
     exact = {line.member: line.score for line in board.lines()}
-    assert (exact["x"], exact["y"], rules.carried(exact["x"])) == (200, 185, 127)
+    assert (exact["x"], exact["y"], rules.carried(exact["x"])) == (200, 185, 200)
 
 
 async def test_shared_ranks_are_1_2_2_4_in_every_view(regions: Regions) -> None:

@@ -77,7 +77,9 @@ class Rules:
 
     def carried(self, score: int) -> int:
         """The score that ranks: what Redis can't carry beside the time stands at the limit."""
-        limit = (1 << 53 - self.bits) - 1 if self.timed else 2**53 - 1
+        limit = 2**53 - 1
+        if self.timed:  # up to ten bits that the time does not need are headroom
+            limit >>= max((self.span_ms // self.tick_ms).bit_length(), self.bits - 10)
         return min(max(score, -limit), limit)
 
     def document(self, **more: Any) -> dict[str, Any]:
