@@ -1,6 +1,7 @@
 """Plain-Python oracle for windows: which windows a time is in, and their bounds.
 
-Written from docs/api.md alone, on the standard library's time zones; shares no code with agents.
+Written from docs/reference/api.md alone, on the standard library's time zones; shares no code with
+agents.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""CRDT types: pure values over cells. Standard library only; see README.md beside this file."""
+"""CRDT types: pure values over cells. See README.md beside this file."""

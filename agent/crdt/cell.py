@@ -3,7 +3,7 @@
 The whole replicated state is one set of cells `(space, member, slot) -> (major, minor, body)`.
 Two values of a cell join to the lexicographic maximum. That order is total over every byte, so
 the join is associative, commutative and idempotent, and it always equals one of its inputs: one
-stamp can name the write that made the value (rules T and H of docs/protocol.md).
+stamp can name the write that made the value (rules T and H of docs/internals/protocol.md).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Yu, Rostad: A low-cost set CRDT based on causal lengths (PaPoC 2020). The value 
 body); odd means present, and the greater length wins. Taking something away adds 1 to an odd length
 and changes nothing else: it takes away what it has seen. Saying that something is so raises the
 length to the next odd one *above* what it has seen, also where it was odd: what is said here
-outlives what was taken away elsewhere without having seen it (docs/adr/0014).
+outlives what was taken away elsewhere without having seen it (ADR 14).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ value that each slot had afterwards. It stands in the log before its slots, and 
 joins it joins these values as well: it has an increment exactly if it has the record. An agent that
 holds two records of one key takes the later effect out again, space by space, with a
 *compensation*: a constant, the same from every agent. Any subset of the cells that survives
-counts each surviving key once (docs/protocol.md, rules V, O and W).
+counts each surviving key once (docs/internals/protocol.md, rules V, O and W).
 
     F key inc    (hybrid time, at_ms, [content, generation, [[shape, window, amount, after, ms]]])
     V key inc    (amount added, amount subtracted, newest record bucket included: 4 bytes)

@@ -1,6 +1,6 @@
 """Keys in Redis: their names, and the hashes that describe windows and the watermark. Frozen.
 
-docs/redis.md describes them; tests/unit/test_projection_keys.py holds the formats.
+docs/reference/redis.md describes them; tests/unit/test_projection_keys.py holds the formats.
 """
 
 from __future__ import annotations
@@ -194,7 +194,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Watermark:
-    """How far a log is in Redis, and what the ranks include; docs/redis.md has the fields.
+    """How far a log is in Redis, and what the ranks include; see docs/reference/redis.md.
 
     batch: from a random number after each rebuild, so that a delayed duplicate of an earlier change
     never matches. lease_until_ms: other agents only see that it moves (`LeaseTimer`), or that 0

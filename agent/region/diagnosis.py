@@ -42,7 +42,8 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
     problems += [
         Problem(
             f"{each['name']} was never reached",
-            f"check that it is running and that {ring['agent']} can reach {each['url']}{_last_error(ring, each['name'])}",
+            f"check that it is running and that {ring['agent']} can reach {each['url']}"
+            f"{_last_error(ring, each['name'])}",
         )
         for each in _peers(ring)
         if not _met(each) and not is_new(each) and not _has_other_secret(each)

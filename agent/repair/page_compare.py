@@ -3,8 +3,8 @@
 The agent that walks sends the bounds of its page, and the XOR of the cells' fingerprints,
 recomputed from their values. A peer with another XOR answers with its cells. A difference is often
 only in flight. It is wrong, and no exchange would repair it, if the side that lacks the value has
-read the other's log beyond it (I3 of docs/protocol.md). So each side says how far it has read the
-other's log, and of each cell whether it is below that.
+read the other's log beyond it (I3 of docs/internals/protocol.md). So each side says how far it has
+read the other's log, and of each cell whether it is below that.
 
 A space that one of the two collects is ignored: its cells are being deleted.
 """

@@ -1,4 +1,4 @@
-"""Exchange protocol: builds requests, replies and chunks by the rules of docs/protocol.md. Pure.
+"""Exchange protocol: builds requests, replies and chunks (docs/internals/protocol.md). Pure.
 
 agent/gossip and cluster/simulator drive these functions. A push was filtered with a version vector
 that the receiver had in one process, so it names that process (`to_boot`); in another one it is

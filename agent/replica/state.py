@@ -131,7 +131,7 @@ class WorkingSet:
 
 @dataclass(slots=True)
 class Alarms:
-    """Counts of invariant violations, each with a metric that should stay 0 (docs/metrics.md)."""
+    """Counts of invariant violations, each with a metric that should stay 0."""
 
     covered_changed: int = 0
     forked: int = 0

@@ -1,4 +1,4 @@
-"""Decides whether a starting agent keeps its identity (ID2, ID3 of docs/protocol.md). Pure.
+"""Decides whether a starting agent keeps its identity (protocol rules ID2 and ID3). Pure.
 
 An incarnation's slots must never go backwards, and its numbers never be used twice. Whatever a
 crash, a restored file, a rolled back disk or a copied folder did, it shows in one of these: the

@@ -1,10 +1,10 @@
 """Backups, and copies for new agents: one consistent snapshot of a file, without its identity.
 
 Rows, version vector, cursors, lsns and fingerprints are of one read transaction, so that what the
-vector and the cursors claim is there (docs/protocol.md, I2 and I3). Who wrote it is information
-only: a file that is made from a backup gets a new incarnation and a new log, and counts as
-incomplete until the other agents' logs were read. The same format carries an empty region's first
-state from a seed.
+vector and the cursors claim is there (docs/internals/protocol.md, I2 and I3). Who wrote it is
+information only: a file that is made from a backup gets a new incarnation and a new log, and counts
+as incomplete until the other agents' logs were read. The same format carries an empty region's
+first state from a seed.
 
 The format is agent/store/archive.py's. A file appears under its name whole or not at all.
 """

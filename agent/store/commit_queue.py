@@ -2,7 +2,7 @@
 
 `CommitQueue` is the thread of a `Committer`: callers on the event loop submit operations to bounded
 lanes, the thread takes what waits in one of them as one batch (group commit), and only after the
-commit does it answer and notify the listeners. See docs/adr/0026-lanes.md for why there are lanes.
+commit does it answer and notify the listeners. See ADR 26 for why there are lanes.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 APPLICATION_ID = 0x544C5247  # "TLRG", in the file's header
 MIGRATIONS = "tallyring"  # their name in `_sqlite_migrations`
-PAGE_BYTES = 4096  # measured against 1024: see docs/adr/0005-sqlite-settings.md
+PAGE_BYTES = 4096  # measured against 1024: see ADR 5
 CACHE_KIB = 4 * 1024  # per connection; the operating system caches the rest
 FLUSH_CACHE_KIB = 192 * 1024  # for the lsn index, which a flush updates in random order
 CHECKPOINT_WAIT_MS = 1_000  # for readers of older pages
@@ -263,7 +263,7 @@ def _set_up(connection: sqlite3.Connection) -> None:
     connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
     connection.execute(f"PRAGMA journal_size_limit = {4 * WAL_PAGES * PAGE_BYTES}")
     connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-    # What was erased is overwritten: no measurable cost in CPU, see docs/adr/0005.
+    # What was erased is overwritten: no measurable cost in CPU, see ADR 5.
     connection.execute("PRAGMA secure_delete = ON")
 
 

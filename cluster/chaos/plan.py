@@ -18,7 +18,7 @@ DAY_MS = 86_400_000
 
 
 class Fault(StrEnum):
-    """The kinds of faults; docs/chaos.md says how each is made and what it may lose."""
+    """The kinds of faults; docs/internals/chaos.md says how each is made and what it may lose."""
 
     CUT = "cut"
     KILL = "kill"

@@ -4,7 +4,7 @@ It drives the real protocol, commit and apply code over stores in memory or the 
 the network and the agents in every way that a script of events can name, and holds the result
 against a plain-integer history of what was acknowledged. A seed is a run, repeated exactly.
 
-What each file is about: README.md beside them.
+See docs/internals/simulator.md.
 """
 
 from cluster.simulator.report import Report, simulate

@@ -194,7 +194,7 @@ class Faults:
 
         others = [p.disk.state() for p in self.places if p.disk is not None and p is not place]
         known = max(map(known_to, others), default=0)
-        for its in self.places:  # the known hole of docs/simulator.md
+        for its in self.places:  # the known hole of docs/internals/simulator.md
             if its.backup is not None and known_to(its.backup.state) > life.seq:
                 its.backup = None
         self.seen["set back, and not noticed by anybody"] += 1
@@ -247,7 +247,7 @@ class Faults:
         self.boot(place, event.chance, event.silent)
 
     def _unwitnessed(self, place: Place) -> bool:
-        """Whether a rollback would be noticed by nobody: the known hole of docs/simulator.md."""
+        """Whether a rollback would go unnoticed; see docs/internals/simulator.md."""
         return place.name in self.copied_names and place.redis not in self.sentinels
 
     def lost_disk(self, place: Place) -> None:

@@ -1,11 +1,11 @@
 """Keyed entries: checks that each surviving one is counted exactly once.
 
-Rules V, O, W and X of docs/protocol.md. The product writes records, slots and compensations; here
-is the list of what was acknowledged, and what must therefore be read. An entry survives where its
-slot holds at least what it held after it. Of the entries of one key that survive in a space, the
-first by (hybrid time, incarnation) counts there, and for each of the others there is a
-compensation. (A record and its slots
-survive together: that is what V and O are for, and it is what is tested.)
+Rules V, O, W and X of docs/internals/protocol.md. The product writes records, slots and
+compensations; here is the list of what was acknowledged, and what must therefore be read. An entry
+survives where its slot holds at least what it held after it. Of the entries of one key that survive
+in a space, the first by (hybrid time, incarnation) counts there, and for each of the others there
+is a compensation. (A record and its slots survive together: that is what V and O are for, and it is
+what is tested.)
 """
 
 from __future__ import annotations

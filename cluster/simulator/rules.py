@@ -1,4 +1,4 @@
-"""Leaves out rules of docs/protocol.md, to show that the simulator notices.
+"""Leaves out rules of docs/internals/protocol.md, to show that the simulator notices.
 
 Each switch breaks the path that the rule is about: in the rim (`WithoutRules`), in the disk, or by
 a patch of the product's functions (`patched`). Those of finals are in final_rules.py.

@@ -1,9 +1,9 @@
 """World of a run: virtual time, messages in flight, and the checks after every step.
 
-A reply reaches only the process that asked (rule E of docs/protocol.md): as over HTTP, it comes
-back on a connection that ends with the process. Everything else may happen to a message: it is
-lost, comes twice, comes late, or after one that was sent later. What happens to processes and disks
-is in faults.py, the end of a run in ending.py.
+A reply reaches only the process that asked (rule E of docs/internals/protocol.md): as over HTTP, it
+comes back on a connection that ends with the process. Everything else may happen to a message: it
+is lost, comes twice, comes late, or after one that was sent later. What happens to processes and
+disks is in faults.py, the end of a run in ending.py.
 """
 
 from __future__ import annotations

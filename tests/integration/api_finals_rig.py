@@ -105,7 +105,7 @@ async def exported(api: Api) -> tuple[Any, list[Any], Any]:
 
 
 def hash_of(header: Any, rows: list[Any]) -> str:
-    """The hash of rows, as docs/finals.md has it: nothing of the agent's code is used."""
+    """The hash of rows, computed from docs/guides/final-standings.md alone."""
     whole = sha256(b"tallyring final 1" + bytes.fromhex(header["space"]))
     for row in rows:
         member = row.get("member_digest")

@@ -86,7 +86,7 @@ async def certified(ring: Ring, board: str = "cup", version: int = 0) -> Certifi
 
 
 def plain_hash(space: bytes, found: list[FinalRow]) -> bytes:
-    """The hash as docs/finals.md says it is made."""
+    """The hash as docs/guides/final-standings.md says it is made."""
     whole = sha256(b"tallyring final 1" + space)
     for row in found:
         member = row.proof if row.member is None else sha256(row.proof + row.member).digest()

@@ -25,7 +25,7 @@ PAST_MS = NOW_MS - 3_600_000
 
 
 def ranked(rows: list[tuple[str, int, int]], *, low: bool, ties: str) -> list[tuple[int, str, int]]:
-    """(rank, member, score) in the order that docs/api.md promises, by plain sorting."""
+    """(rank, member, score) in the order that docs/reference/api.md promises, by plain sorting."""
 
     def key(row: tuple[str, int, int]) -> tuple[Any, ...]:
         _, score, minute = row
