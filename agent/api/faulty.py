@@ -10,6 +10,7 @@ from agent.api.call import Call
 from agent.api.http.route import Route
 from agent.api.queries import CLOSED_CODES
 from agent.boards.possible import Aside
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, key_in, slot_of_key
 from agent.crdt.space import board_prefix, decode_space
@@ -65,10 +66,15 @@ class DiscountRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class DiscountAnswer(msgspec.Struct):
-    """The amount per window that was subtracted, or would be in a dry run."""
+    """The amount per window that was subtracted, or would be in a dry run.
+
+    `corrected` lists any windows that were skipped because the score was set or removed there,
+    which may already have subtracted the amount. If such a score is wrong, set it again.
+    """
 
     discounted: dict[str, Score]
     dry_run: bool
+    corrected: list[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 def impossible_values(state: State, asides: Iterable[Aside]) -> list[ImpossibleValue]:
@@ -104,7 +110,7 @@ async def dismiss(call: Call) -> DismissAnswer:
 def _discounted(_: Call, answers: Sequence[DiscountAnswer | None]) -> DiscountAnswer:
     """That of the member's shard: the others have nothing of it."""
     known = [answer for answer in answers if answer is not None]
-    return next((answer for answer in known if answer.discounted), known[0])
+    return next((answer for answer in known if answer.discounted or answer.corrected), known[0])
 
 
 @Route(
@@ -129,15 +135,19 @@ async def discount(call: Call) -> DiscountAnswer:
     owners, chosen = state.ring.agent_of, request.agent
     if chosen is not None:
         state.ring.agent(chosen)
+    corrected = set[str]()
 
     def read(snapshot: SqliteSnapshot) -> dict[str, tuple[int, list[tuple[Key, Value]]]]:
         by_window = {}
         for space in snapshot.spaces_of(board_prefix(request.board)):
             placed = state.catalog.placed(space)
             if placed is not None:
-                compensations, amount = _voids(
-                    snapshot.slots_of(space, name), lambda inc: owners.get(inc) == chosen
-                )
+                slots = dict(snapshot.slots_of(space, name))
+                compensations, amount = _voids(slots.items(), lambda inc: owners.get(inc) == chosen)
+                adjustment = adjustment_in(slots.get(ADJUSTMENT_SLOT))
+                if compensations and adjustment and adjustment.is_correction:
+                    corrected.add(placed.window.id)
+                    continue
                 cells = [((space, name, slot), value) for slot, value in compensations]
                 by_window[placed.window.id] = amount, cells
         return by_window
@@ -150,7 +160,7 @@ async def discount(call: Call) -> DiscountAnswer:
     taken = {
         window: show(amount_of(amount)) for window, (amount, cells) in by_window.items() if cells
     }
-    return DiscountAnswer(taken, request.dry_run)
+    return DiscountAnswer(taken, request.dry_run, sorted(corrected) or msgspec.UNSET)
 
 
 def _voids(

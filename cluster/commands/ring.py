@@ -344,4 +344,8 @@ def discount(api: Api, board: str, member: str, agent: str | None, dry_run: bool
     taken = answer["discounted"]
     what = "would be subtracted from" if dry_run else "subtracted from"
     lines = [f"{to_text(amount, ',')} {what} {safe(window)}" for window, amount in taken.items()]
+    lines += [
+        f"skipped {safe(window)}: its score was corrected; use 'tallyring board set-score'"
+        for window in answer.get("corrected", ())
+    ]
     api.show(answer, lambda: "\n".join(lines) or "there is nothing to subtract")

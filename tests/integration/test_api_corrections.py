@@ -146,3 +146,16 @@ async def test_scopes(tmp_path):
             headers = {"Authorization": f"Bearer {token}"}
             response = await api.call(method, f"/v1/boards/{url}", body, headers=headers)
             assert response.status == status, (token, method, url)
+
+
+async def test_discount_skips_corrected_windows_but_not_imported_ones(api):
+    await api.define("faulty", rule="sum", windows=[{"name": "all"}, {"name": "year"}])
+    url = "/v1/boards/faulty/entries"
+    await api.post(url, {"member": "ann", "add": 1000})
+    await load(api, "faulty", [{"member": "ann", "score": 3}], "scores?window=year")
+    await api.call("PUT", f"{url}/ann?window=all", {"score": 5, "reason": "inflated"})
+    request = {"board": "faulty", "member": "ann", "agent": "eu-1"}
+    body = (await api.post("/v1/ring/discount", request)).body
+    assert await scores(api, "faulty") == {"ann": 5}
+    assert await scores(api, "faulty", "window=year") == {"ann": 3}
+    assert ([*body["discounted"].values()], body["corrected"]) == ([1000], ["all"])
