@@ -18,7 +18,7 @@ All remaining agents go through the stages again under its number. Certificates 
 kept, and the older one is in force until these agents have certified the newer one.
 
     d agent              (version, number, digest)                     number: counts up
-    f agent              (version, number, digest and hash, or empty: thawed)
+    f agent              (version, number, `frozen_body`, or empty: thawed)
     o version agent      (1, ms, [without, reason, by])
     Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards;
                          the score format follows on boards with decimals or columns
@@ -122,6 +122,19 @@ def versioned_key(kind: Kind, space: bytes, version: int, agent: str) -> Key:
     return (MARKS_SPACE, space, kind.to_bytes() + version.to_bytes(VERSION_BYTES) + agent.encode())
 
 
+def frozen_body(digest: bytes, hash_: bytes, score_format: ScoreFormat) -> bytes:
+    """The body of a frozen mark: the digest, the score format unless it is plain, and the hash.
+
+    The format is stored because the board may be reset before the window is certified.
+    """
+    return digest + (b"" if score_format.plain else msgspec.msgpack.encode(score_format)) + hash_
+
+
+def frozen_copy(mark: bytes) -> tuple[bytes, ScoreFormat]:
+    """The hash and score format in a `frozen_body`."""
+    return mark[-HASH_BYTES:], _format_in(body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
+
+
 def override_body(without: Iterable[str], reason: str, by: str) -> bytes:
     """The body of an override's cell.
 
@@ -173,7 +186,7 @@ class Final:
             ):
                 named = agents if isinstance(agents, int) else tuple(map(str, agents))
                 certificate = Certificate(
-                    version, hash_, members, named, _order_in(more), _format_in(more)
+                    version, hash_, members, named, _order_in(more), _format_in(*more[1:2])
                 )
                 self.certificates[version, name] = (minor, certificate)
 
@@ -336,7 +349,7 @@ def next_step(
 
 
 def _frozen(final: Final, mine: bytes, required: list[str], held: Collection[bytes]) -> Step:
-    digest, hash_ = mine[:DIGEST_BYTES], mine[DIGEST_BYTES:]
+    digest, hash_ = mine[:DIGEST_BYTES], mine[-HASH_BYTES:]
     if hash_ not in held:
         return Step.THAW  # an older file was put back
     for name in required:
@@ -362,9 +375,9 @@ def _order_in(more: list[object]) -> Order | None:
     return None
 
 
-def _format_in(more: list[object]) -> ScoreFormat:
+def _format_in(fields: object = None) -> ScoreFormat:
     try:
-        return msgspec.convert(more[1], ScoreFormat).checked() if more[1:] else INTEGERS
+        return msgspec.convert(fields, ScoreFormat).checked() if fields else INTEGERS
     except (ValueError, Refused):
         return INTEGERS
 

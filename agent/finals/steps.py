@@ -15,17 +15,17 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.final_blockers import Waits, waits_of
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.finals import (
-    DIGEST_BYTES,
     Certificate,
     Final,
     Order,
     Step,
     certifiable,
     content_digest,
+    frozen_body,
+    frozen_copy,
     next_step,
     order_of,
 )
-from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.replica.final_marks import SayFinal
@@ -91,7 +91,6 @@ class PendingWindow:
     sum: DigestSum | None = None
     copied: dict[bytes, Copied] = field(default_factory=dict)
     bans: Bans | None = None
-    score_format: ScoreFormat = INTEGERS
     state: str = "closed"
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
@@ -199,8 +198,6 @@ def next_action(
     """
     final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
-    # Remembered, because the board may be reset between freezing and certifying.
-    pending.score_format = placed.definition.score_format if placed else pending.score_format
     if placed is not None and promises and may_say(space, final, state):
         if key is None:
             if makes_key(final, state):
@@ -234,7 +231,7 @@ def next_action(
             certificate = final.in_force
             if step == Step.CERTIFY:
                 order = order_of(placed.encoding) if has_shards and placed is not None else None
-                certificate = _certificate(final, state, held, order, pending.score_format)
+                certificate = _certificate(final, state, held, order)
             assert certificate is not None
             packed = certificate.packed()
             mark = SayFinal(space, Kind.CERTIFICATE, certificate.version, packed)
@@ -269,8 +266,10 @@ def mark_of_digest(
     """The mark that says a digest, or that its copy is frozen: unless the window has changed."""
     if step == Step.SAY:
         return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
-    copy = pending.copied[digest]
-    return SayFinal(space, Kind.FROZEN, final.version, digest + copy.hash, copy.lsn)
+    copy, placed = pending.copied[digest], state.catalog.placed(space)
+    assert placed is not None
+    mark = frozen_body(digest, copy.hash, placed.definition.score_format)
+    return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
 
 
 def _certificate(
@@ -278,11 +277,10 @@ def _certificate(
     state: State,
     held: Mapping[bytes, int],
     order: Order | None,
-    score_format: ScoreFormat,
 ) -> Certificate:
     mine = final.said(Kind.FROZEN, state.agent)
     assert mine is not None
-    hash_ = mine[DIGEST_BYTES:]
+    hash_, score_format = frozen_copy(mine)
     required = tuple(final.required(state.ring.names()))
     return Certificate(final.version, hash_, held[hash_], required, order, score_format)
 

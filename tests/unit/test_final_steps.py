@@ -30,6 +30,10 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
+from agent.finals.steps import Copied, PendingWindow, mark_of_digest, next_action
+from agent.replica.board_changes import Reset
+from tests.unit.core_agents import TODAY, three
+from tests.unit.test_score_formats import POINTS, TIME, defined
 
 SPACE = b"\x01b" + bytes(12) + b"day:2026-11-30"
 MEMBERS = ("a", "b", "c")
@@ -254,3 +258,17 @@ def test_chunks_hold_rows_as_they_are() -> None:
 def test_what_is_no_chunk_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="final"):
         unpack_chunk(data)
+
+
+@pytest.mark.parametrize("fields", [{}, {"decimals": 2}, {"columns": [POINTS, TIME]}])
+def test_score_format_survives_a_reset_between_freezing_and_certifying(fields):
+    definition = defined(windows=[{"name": "day"}], **fields)
+    (agent,) = three(definition, names="a")
+    space, said = agent.space("b", TODAY), Said()
+    pending = PendingWindow(copied={D1: Copied(HASH, 0)})
+    mark = mark_of_digest(Step.FREEZE, space, said.final, agent.state, D1, pending).said
+    assert fields or mark == D1 + HASH  # older agents compare these bytes
+    said.frozen("a", mark)
+    agent.must(Reset("b", defined(decimals=1)))
+    action = next_action(space, PendingWindow(), said.final, {HASH: 3}, agent.state)
+    assert action.certificate == Certificate(0, HASH, 3, ("a",), None, definition.score_format)
