@@ -24,7 +24,7 @@ from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import SETTINGS, all_met, refused_start
-from tests.integration.regions_rig import at
+from tests.integration.regions_rig import Regions, at
 from tests.waiting import eventually
 
 DAYS = [{"name": "all"}, {"name": "day"}]
@@ -259,3 +259,35 @@ def test_a_damaged_file_leaves_the_other_shards_to_start(tmp_path: Path, damaged
         SqliteStore(folder / DATABASE, Identity("r", "eu", "eu", 5, 50)).close()
     (folders[damaged - 1] / DATABASE).write_bytes(bytes(4096))
     check_shards(config)
+
+
+async def test_corrections_and_imports_survive_a_split():
+    async with (
+        aiohttp.ClientSession() as session,
+        LocalRing(("a",), settings=SETTINGS, ports={"a": free_port(count=2)}) as ring,
+    ):
+        regions, members = Regions(ring, session), MEMBERS[:8]
+        fields = {"sum": "add", "best": "score", "latest": "score"}
+        for rule, field in fields.items():
+            await regions.define(rule, rule=rule, decimals=1)
+            url, rows = f"/v1/boards/{rule}", [{"member": m, "score": 4.5} for m in members]
+            await regions.send("a", "POST", f"{url}/import/scores", {"entries": rows})
+            for member in members[:6]:
+                await regions.write("a", rule, member=member, **{field: 90})
+                await regions.send("a", "DELETE", f"{url}/entries/{member}")
+            for member in members[:2]:
+                body = {"score": 7, "reason": "refund"}
+                await regions.send("a", "PUT", f"{url}/entries/{member}", body)
+        await split(ring, "a", 2)
+        for rule, field in fields.items():
+            for member in members[2:4]:
+                await regions.write("a", rule, member=member, **{field: 0})
+
+            async def scores(rule=rule):
+                _, page = await regions.ask("a", "GET", f"/v1/boards/{rule}/entries")
+                return {row["member"]: row["score"] for row in page.get("entries", ())}
+
+            expected = {"m0": 7, "m1": 7, "m2": 0, "m3": 0, "m6": 4.5, "m7": 4.5}
+            await eventually(scores, equals=expected)
+        audit = await audited(session, ring["a"].url)
+        assert (audit["found"], audit["error"]) == (0, "")

@@ -122,3 +122,23 @@ def test_a_week_is_found_only_by_its_first_day():
     assert series.at(NOW_MS).id == "week:2026-11-29"
     for id_ in ("week:2026-11-30", "week:2026-W49", "week:0001-01-01"):
         assert series.window(id_) is None
+
+
+@pytest.mark.parametrize("order", ["high", "low"])
+def test_mean_of_the_best_results(order):
+    options = {"best_of": 3, "min_entries": 2, "order": order, "ties": "shared"}
+    definition = defined(rule="mean", results="keep", windows=[{"name": "day"}], **options)
+    rng, agents, results = random.Random(0), three(definition), {}
+    space, pick = agents[0].space("b", TODAY), max if order == "high" else min
+    for step in range(20):
+        results[str(step)] = amount = rng.randint(-9, 9)
+        rng.choice(agents).write("b", Entry("m", add=amount, key=str(step), at=NOW_MS - step))
+        if step % 3 == 1:
+            del results[key := pick(results, key=results.get)]
+            rng.choice(agents).must(Retract("b", b"m", key.encode(), NOW_MS, (space,)))
+        meet(*agents)
+        check_equal(agents)
+        best = sorted(results.values(), reverse=order == "high")[:3]
+        expected = 1000 * sum(best) // len(best) if len(best) >= 2 else None
+        standing = definition.scoring.standing(agents[0].total("b", TODAY))
+        assert (standing and standing.score) == expected
