@@ -25,7 +25,7 @@ class _Ordering(NamedTuple):
         if (above.rank == below.rank) != shared:
             return False
         if above.shard == below.shard:
-            return (above.shard_rank == below.shard_rank) == shared
+            return True  # hashed, and possibly certified before the board's `ties` changed
         if not above.member or not below.member or (above.member < below.member) == self.low:
             return True
         gap_ms = _reached_ms(below) - _reached_ms(above)

@@ -1,10 +1,13 @@
 """The merged order of a sharded export is accepted only if one ranking rule explains it."""
 
+from heapq import merge
 from itertools import product
 from random import Random
 
 import pytest
 
+from agent.api.final_export import RowOrder
+from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.export_lines import RowLine
 from cluster.commands.final_order import MergedOrder
 
@@ -39,10 +42,34 @@ def test_only_sorted_scores_are_accepted(low, ties):
     "tied",
     [
         pytest.param([(2, "a", 5, 0, 1, 1), (3, "b", 5, 0, 0, 2)], id="swapped"),
-        pytest.param([(2, "b", 5, 0, 0, 2), (2, "a", 5, 0, 0, 3)], id="falsely shared"),
-        pytest.param([(2, "b", 5, 0, 0, 2), (3, "a", 5, 0, 0, 2)], id="falsely distinct"),
+        pytest.param(
+            [(2, "c", 5, 0, 0, 2), (2, "b", 5, 0, 0, 3), (4, "a", 5, 0, 0, 4)], id="partly shared"
+        ),
     ],
 )
 def test_altered_ties_are_rejected(tied):
     with pytest.raises(ValueError, match="order"):
         check([(1, "z", 9, 0, 0, 1), *tied])
+
+
+def ranked(members, order):
+    before = None
+    for number, member in enumerate(members):
+        before = member[0], order.rank(before, member[0], number)
+        yield (*member, before[1])
+
+
+@pytest.mark.parametrize("low", [False, True])
+def test_shards_certified_under_other_ties_are_accepted(low):
+    random, scores = Random(1), (1, 2, 2**60, 2**61)  # the last two are clamped in Redis
+    bits = {"first": 20, "last": 20, "member": 0, "shared": 0}
+    orders = [RowOrder(ScoreEncoding(ties, low, b, 0, 1_000)) for ties, b in bits.items()]
+    for merged, *certified in product(orders, repeat=3):
+        parts = []
+        for shard, order in enumerate(certified):
+            names = [f"m{n}-{shard}" for n in range(20)]
+            members = [(random.choice(scores), random.randrange(4_000), n, shard) for n in names]
+            members.sort(key=lambda m, order=order: order.place(*m[:3]), reverse=not low)
+            parts.append(ranked(members, order))
+        rows = merge(*parts, key=lambda m, order=merged: order.place(*m[:3]), reverse=not low)
+        check((rank, name, s, ms, *rest) for s, ms, name, *rest, rank in ranked(rows, merged))
