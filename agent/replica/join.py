@@ -14,6 +14,7 @@ from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
+from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
 from agent.crdt.cell import MemberKey, Row, Value, row_of
@@ -274,25 +275,27 @@ class Join:
         return any(changed)
 
     def _compensate(self, row: Row) -> None:
-        """Subtract what a record duplicates of others with its key (rule W).
-
-        Only records of one bucket are duplicates, because a retry repeats its `at`. Pairing
-        adjacent buckets would chain separate uses of a key and cancel all but the first.
-        """
-        batch, group = self.batch, (row.space, row.member, row.slot[:-8])
-        if batch.loaded.groups.get(group) == () and len(batch.grouped[group]) == 1:
+        """Subtract what a record duplicates of others with its key (rule W)."""
+        batch, (own, near) = self.batch, duplicate_groups(row)
+        stored, changed = batch.loaded.groups, batch.grouped
+        if (
+            stored.get(own) == stored.get(near) == ()
+            and len(changed[own]) == 1
+            and near not in changed
+        ):
             return  # the only record of its key
         space, record = decode_space(row.space), idempotency_record.unpack(row.value)
         if space is None or record is None or not is_of_key(row.slot):
             return
         key, inc = key_in(row.slot)
-        others = [other for other in batch.records([group]) if other[0] != inc]
-        bucket = record.at_ms // RECORD_BUCKET_MS
+        redated = [other for other in batch.records([near]) if is_redated(record, other[1])]
+        others = [other for other in batch.records([own]) + redated if other[0] != inc]
+        by_inc = dict([*others, (inc, record)])
         for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
             if batch.state.marks.collects(place):
                 continue
             cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
-            current = batch.row(cell)
+            current, bucket = batch.row(cell), by_inc[loser].at_ms // RECORD_BUCKET_MS
             value = idempotency_record.compensated(batch.value(cell), amount, bucket)
             if value is not None:
                 batch.write(cell, value)

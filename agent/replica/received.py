@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import ReadSet
+from agent.boards.windows.record_buckets import duplicate_groups
 from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, is_of_key, slot_of_replica
@@ -204,7 +205,7 @@ def _reads_of(rows: Iterable[Row], incs: Iterable[int], counters: ImpliedCounter
     for row in rows:
         kind, owner = row[2][0], row[:2]
         if kind == _RECORD and is_of_key(row[2]):
-            reads.groups.add((row[0], row[1], row[2][:-8]))
+            reads.groups.update(duplicate_groups(row))
             for counter in counters[row]:
                 cells.add(counter[:3])
                 totals.add(counter[:2])

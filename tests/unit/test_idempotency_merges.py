@@ -338,3 +338,30 @@ def test_a_board_that_is_not_defined_here_yet_keeps_records_and_slots() -> None:
     assert b.store._totals[space, b"m"].score == 5
     b.must(Define("b", check(DAILY)))
     assert b.one("b", keyed("k"))[1].counted_ms == NOW_MS
+
+
+BOUNDARY_MS = (NOW_MS // RECORD_BUCKET_MS + 1) * RECORD_BUCKET_MS
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+@pytest.mark.parametrize(
+    ("writes", "total"),  # (agent, amount, seconds after a bucket boundary)
+    [
+        ([(0, 5, -1), (1, 5, 1)], 5),
+        ([(0, 5, 1), (1, 5, -1)], 5),
+        ([(0, 5, -1), (1, 5, 449)], 5),
+        ([(0, 5, -1), (1, 5, 1), (2, 5, 2)], 5),
+        ([(0, 5, 1), (1, 5, -2), (2, 5, -1)], 5),
+        ([(0, 5, -1), (1, 5, 449), (0, 5, 900)], 10),
+        ([(0, 5, -1), (1, 5, 450), (0, 5, 900)], 10),
+        ([(0, 1, -1), (1, 10, 899), (0, 100, 900)], 111),
+    ],
+)
+def test_a_retry_dated_across_a_bucket_boundary_counts_once(writes, total, order) -> None:
+    agents, now_ms = three(DAILY), BOUNDARY_MS + RECORD_BUCKET_MS
+    for writer, amount, offset_s in writes:
+        now_ms += 1
+        agents[writer].one("b", keyed("k", amount, BOUNDARY_MS + 1_000 * offset_s), now_ms=now_ms)
+    meet(*(agents[n] for n in order), rows_max=1, now_ms=now_ms)
+    check_equal(agents)
+    assert agents[0].score("b", "all") == total

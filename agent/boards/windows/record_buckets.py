@@ -8,14 +8,19 @@ from typing import NamedTuple
 
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import idempotency_record
-from agent.crdt.cell import SlotGroup, Value
+from agent.crdt.cell import Row, SlotGroup, Value
+from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import Kind, key_in, prefix_of_key
-from agent.crdt.space import NO_SHAPE, Space, encode_space
+from agent.crdt.space import NO_SHAPE, Space, decode_space, encode_space
 from agent.errors import Malformed
+from agent.limits import CLOCK_MS_MAX
 
 # Of so many generations of a board in a row the records stand together: a board that is reset each
 # day gets there after 179 years. Frozen: all agents of a ring go by it.
 KEYS_GENERATIONS = 2**16
+# How far a retry's `at` may move across a bucket boundary. With more, one record could match both
+# neighbouring buckets, and separate uses of a key would cancel each other through it.
+RETRY_DRIFT_MS = RECORD_BUCKET_MS // 2
 _RECORD = Kind.RECORD
 
 
@@ -57,6 +62,29 @@ def _spaces_near(board: str, bucket: int, generation: int) -> tuple[bytes, ...]:
     """The spaces of records of a bucket and of its neighbours."""
     times = ((bucket + near) * RECORD_BUCKET_MS for near in (0, -1, 1))
     return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
+
+
+def duplicate_groups(record: Row) -> tuple[SlotGroup, SlotGroup]:
+    """Where duplicates of a record may be: in its own bucket and in the nearer neighbour."""
+    space, member, prefix = record[0], record[1], record[2][:-8]
+    neighbour = _nearer_space(space, record.minor // RETRY_DRIFT_MS)
+    return (space, member, prefix), (neighbour, member, prefix)
+
+
+@lru_cache(4096)
+def _nearer_space(space: bytes, half_bucket: int) -> bytes:
+    """The bucket that borders on one half of a bucket; `space` itself if there is none."""
+    at_ms = (half_bucket + (1 if half_bucket % 2 else -1)) * RETRY_DRIFT_MS
+    decoded = decode_space(space)
+    if decoded is None or not 0 <= at_ms <= CLOCK_MS_MAX:
+        return space
+    return keys_space(decoded.board, at_ms, decoded.generation)
+
+
+def is_redated(one: IdempotencyRecord, other: IdempotencyRecord) -> bool:
+    """Whether records in adjacent buckets are one entry, retried with a slightly different `at`."""
+    amounts = {effect.amount for effect in one.effects + other.effects}
+    return len(amounts) == 1 and abs(one.at_ms - other.at_ms) <= RETRY_DRIFT_MS
 
 
 class Keyed(NamedTuple):
