@@ -13,6 +13,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE
 from agent.entry import Entry
+from agent.finals.copies import Copies
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
 from agent.replica.entries import Write
@@ -169,24 +170,26 @@ async def test_rows_of_a_final_are_fetched_once_each_over_a_link_that_fails(
 async def test_a_final_is_certified_while_members_are_banned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each ban changes what the standings are, and copying them takes a while."""
-    monkeypatch.setattr(gossip_rig, "ChunkLimits", lambda *_: ChunkLimits())
+    """A ban arrives during every copy, so starting over after a ban would never finish."""
+    make, agreed, banned = Copies.make, asyncio.Barrier(2), []
+
+    async def make_during_a_ban(copies, copy):
+        await agreed.wait()  # an earlier ban makes the agents agree on a new digest first
+        member = b"member-without-a-score-%d" % len(banned)
+        banned.append(member)
+        await a.do(SetBan(member, "cup", None, "cheat", "op"))
+        await ring.all(lambda agent: agent.queue.state.bans.hides(member, "cup"))
+        return await make(copies, copy)
+
+    monkeypatch.setattr(Copies, "make", make_during_a_ban)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         await with_cup(ring)
         a = ring.agents["a"]
-        await fill(a, CHUNKS)
+        await a.do(scores(p=5))
         await same_state(ring)
         ring.clock.ms = CLOSED
-        bans = 0
-
-        async def is_certified() -> bool:
-            nonlocal bans
-            bans += 1
-            await a.do(SetBan(b"member-without-a-score-%d" % bans, "cup", None, "cheat", "op"))
-            return (await final(a)).in_force is not None
-
-        await eventually(is_certified, PATIENCE_S)
         await certified(ring)
+        assert len(banned) == 2
         space = space_of(a)
         copies = await a.readers.read(lambda found: hashes_of(found.connection, space))
         assert len(copies) == 1

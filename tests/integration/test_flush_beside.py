@@ -184,6 +184,7 @@ def test_a_killed_one_is_replaced_and_nothing_is_missing(
     first.kill()
     on_disk.put(cell("b", 1))
     beside.flush()
+    first.wait()  # its pipes close before it can be reaped
     on_disk.put(cell("c", 1))
     beside.flush()
     assert in_tables(beside.path) == [b"a", b"b", b"c"]

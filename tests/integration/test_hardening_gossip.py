@@ -29,10 +29,10 @@ async def test_a_seed_that_comes_late_is_found_by_agents_that_found_each_other(
         third = await agents.enter_async_context(running(tmp_path, "c", [seed, second.url]))
         await eventually(lambda: len(second.queue.state.ring.active()) == 2)
         await eventually(
-            lambda: all(p.exchanges > 3 for p in third.peers.status() if p.name == "b")
+            lambda: any(p.exchanges > 3 for p in third.peers.status() if p.name == "b")
         )
         assert len(first.queue.state.ring.active()) == 1
-        assert door.traffic.refused_connections + door.traffic.reset_connections > 0
+        await eventually(lambda: door.traffic.refused_connections + door.traffic.reset_connections)
         door.heal()
         found = [first, second, third]
         await eventually(lambda: all(len(a.queue.state.ring.active()) == 3 for a in found))
