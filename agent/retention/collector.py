@@ -83,7 +83,7 @@ class CollectorStatus:
 
     collecting: collected spaces that still have cells here.
     held: agent -> the number of closed spaces that wait until it has closed or read them.
-    purging: erased names that may still be in this file.
+    purging: erased names that may still be in this file; at least 1 until the last VACUUM.
     unconfirmed: agent -> the number of erased names that may still be in its file.
     trouble: why the last turn or the last VACUUM failed; empty if neither did.
     """
@@ -146,10 +146,12 @@ class Collector:
 
     def status(self) -> CollectorStatus:
         """What is left to do, as of the last turn."""
+        # Once all agents have confirmed, names leave their tombstones and another VACUUM follows.
+        is_ending = self._needs_vacuum or (self._owed.named > 0 and not self._owed.unconfirmed)
         return CollectorStatus(
             len(self._collecting),
             self._look.held,
-            len(self._queue.state.erased) - len(self._purged),
+            max(len(self._queue.state.erased) - len(self._purged), int(is_ending)),
             self._owed.unconfirmed,
             self._loop.error or self._vacuum_error,
         )

@@ -178,3 +178,19 @@ async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
             return a.collector.counts.confirmed > 10
 
         await eventually(confirmed, 60.0)
+
+
+async def test_a_name_counts_as_purging_until_the_last_vacuum(tmp_path, monkeypatch):
+    async def blocked_by_a_reader():
+        return False
+
+    async with ring_of(tmp_path, ("a",)) as ring:
+        a = ring.agents["a"]
+        monkeypatch.setattr(a.collector._readers, "vacuum", blocked_by_a_reader)
+        await a.do(entry(ERASED))
+        await a.do(Erase(ERASED.encode(), b"k" * 16))
+        await eventually(lambda: a.queue.state.erased.all()[0].name is None)
+        assert a.collector.status().purging == 1
+        monkeypatch.undo()
+        await eventually(lambda: a.collector.status().purging == 0)
+        assert ERASED.encode() not in bytes_of((tmp_path / "a").glob("tallyring.db*"))
