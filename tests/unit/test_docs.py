@@ -135,6 +135,7 @@ def redis_names(text: str) -> Problems:
                 names.counter(b"NAME").decode(),
                 names.watermark,
                 names.progress,
+                names.window_index("BOARD").decode(),
                 names.identity_marker("NAME"),
             },
         ),
@@ -176,7 +177,7 @@ SETTINGS = {
 
 def variables(text: str) -> Problems:
     known = {name.replace(".", "_").upper() for name in SETTINGS}
-    known |= {"SECTION_FIELD", "URL", "TOKEN", "COMPLETE"}
+    known |= {"SECTION_FIELD", "URL", "TOKEN", "CA_FILE", "COMPLETE"}
     yield from set(re.findall(r"TALLYRING_([A-Z_]+)", text)) - known
 
 
