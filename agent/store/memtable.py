@@ -14,16 +14,18 @@ from bisect import bisect_left
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, groupby
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
 from agent.crdt.cell import Key, MemberKey, Row, RowParts, SlotGroup, row_of
 from agent.crdt.total import Total, total_with
 from agent.limits import INT64_MAX, INT64_MIN
-from agent.replica.state import State
 from agent.store.key_index import RECORD, is_key_prefix, key_prefix
 from agent.store.recent import Recent
+
+if TYPE_CHECKING:  # this loads the scoring rules, which flushes and backups do not need
+    from agent.replica.state import State
 
 TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
 """A total as stored: see `columns_of` in lookup.py."""

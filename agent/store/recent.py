@@ -7,12 +7,14 @@ reads the memtables and tables.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from agent.boards.rules.base import Standing
 from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.total import Total
-from agent.replica.state import Outcome, State
+
+if TYPE_CHECKING:  # these load the scoring rules, which flushes and backups do not need
+    from agent.boards.rules.base import Standing
+    from agent.replica.state import Outcome, State
 
 ROWS_MAX = 24_000  # about 10 MiB of counters, or half a second at full load
 BATCHES_MAX = 512  # bounds the copy that each commit makes

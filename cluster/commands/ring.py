@@ -261,6 +261,8 @@ def _shard_api(api: Api, shard: int, port_offset: int) -> Api:
     """Use the shard's own port if it is reachable, and otherwise the port in --url."""
     from agent.shards import url_of
 
+    if not port_offset:
+        return api
     direct = replace(api, url=url_of(api.url, port_offset))
     try:
         replace(direct, token=None, silence_s=SHARD_PORT_S).get("/healthz")

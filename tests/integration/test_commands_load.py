@@ -10,7 +10,7 @@ from tests.integration.regions_rig import at, path, three_regions
 from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
 from tests.waiting import eventually
 
-LONG_RUNNING = {"agent", "chaos", "demo", "simulate", "try"}
+LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
 DAY = "day:2026-11-30"
 FINAL = path("boards", "laps", "windows", DAY, "final")
 
@@ -45,6 +45,9 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["certify", "laps", DAY, "--revise", "--dry-run"],
             ["board", "list"],
             ["board", "show", "laps"],
+            ["board", "update", "wins", "--ties=shared"],
+            ["board", "set-score", "wins", "ann", "3", "--reason=test"],
+            ["board", "remove-score", "wins", "ann"],
             ["board", "reset", "wins"],
             ["board", "retire", "laps", "--dry-run"],
             ["ban", "eve"],
@@ -76,6 +79,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
             ["final", "show", "laps", DAY, f"--output={final}", url],
             ["final", "verify", final],
+            ["tls", "init", "eu", f"--dir={tmp_path / 'tls'}"],
             [*join, f"--config={tmp_path / 'd.toml'}"],
             ["restore", backup, f"--config={c.config}", "--dry-run"],
             ["restore", backup, f"--config={c.config}"],
