@@ -51,11 +51,11 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
     "ranks": ranks,
     "refill": refill,
 }
-KEYED_RESULTS = {
+INCREMENTAL = {
     each.__name__: each for each in (match, expiry, maintenance, peer, regions, footprint, imports)
 }
 GROUPS = (
-    *KEYED_RESULTS,
+    *INCREMENTAL,
     "scale",
     *ON_ONE_AGENT,
     "reads",
@@ -73,7 +73,7 @@ async def run(
     folder: Path, scale: Scale, groups: set[str], console: Console, figures: list[Figure]
 ) -> None:
     """Run the chosen groups of measurements, and add each one's figures."""
-    for name, scenario in KEYED_RESULTS.items():
+    for name, scenario in INCREMENTAL.items():
         if name in groups:
             console.print(f"measuring {name} ...")
             async for figure in scenario(folder / name, scale):
@@ -93,24 +93,14 @@ async def run(
     if "ranks" in groups:
         console.print("measuring a large board ...")
         figures += await large_board(folder / "large-board", scale)
-    if "reads" in groups:
-        console.print("measuring reads ...")
-        figures += await reads(folder / "reads", scale)
-    if "closing" in groups:
-        console.print("measuring closing ...")
-        figures += await closing(folder / "closing", scale)
-    if "merges" in groups:
-        console.print("measuring merges ...")
-        figures += await asyncio.to_thread(merges, folder / "merges", scale)
-    if "fingerprints" in groups:
-        console.print("measuring fingerprints ...")
-        figures += await asyncio.to_thread(fingerprints, folder / "fingerprints", scale)
-    if "faults" in groups:
-        console.print("measuring faults ...")
-        figures += await faults(folder / "faults", scale)
-    if "links" in groups:
-        console.print("measuring links ...")
-        figures += await links(folder / "links", scale)
+    for standalone in (reads, closing, faults, links):
+        if (name := standalone.__name__) in groups:
+            console.print(f"measuring {name} ...")
+            figures += await standalone(folder / name, scale)
+    for blocking in (merges, fingerprints):
+        if (name := blocking.__name__) in groups:
+            console.print(f"measuring {name} ...")
+            figures += await asyncio.to_thread(blocking, folder / name, scale)
 
 
 def main() -> int:
