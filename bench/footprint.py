@@ -8,14 +8,13 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
 
-import psutil
 from redis.asyncio import Redis
 
 from agent.boards.final_rows import CHUNK_ROWS, pack_chunk, ranked_rows
 from bench import game, requests
 from bench.figures import Figure
 from bench.load import Clients, Load
-from bench.usage import usage_of
+from bench.usage import listener_of, usage_of
 from bench.world import Scale
 from cluster.local_ring.ring import LocalRing
 
@@ -90,12 +89,7 @@ async def _read_us(
 ) -> tuple[float, float]:
     """Return the CPU time of an exact rank read in the process that serves it and in Redis."""
     agent = ring["bench"]
-    root = psutil.Process(game.pid_of(agent))
-    pid = next(
-        process.pid
-        for process in (*root.children(), root)
-        if any(socket.laddr.port == agent.port for socket in process.net_connections("tcp"))
-    )
+    pid = listener_of(game.pid_of(agent), agent.port)
     load = Load(requests.ranks, (game.BOARD, False, players, 0, 20_000))
     await clients.drive(load.at(agent.port, scale.seconds))  # warm up
     before, redis_before_s = usage_of(pid), await _cpu_s(redis)

@@ -48,6 +48,15 @@ def suspended(*pids: int) -> Iterator[None]:
                 process.resume()
 
 
+def listener_of(pid: int, port: int) -> int:
+    """Return the ID of the process in a tree that serves a TCP port, such as one shard's."""
+    for process in reversed(_tree(pid)):
+        with suppress(psutil.NoSuchProcess):
+            if any(socket.laddr[1:] == (port,) for socket in process.net_connections("tcp")):
+                return process.pid
+    raise LookupError(f"no process listens on port {port}")
+
+
 def _tree(pid: int) -> list[psutil.Process]:
     root = psutil.Process(pid)
     return [root, *root.children(recursive=True)]

@@ -6,6 +6,7 @@ import asyncio
 
 import aiohttp
 
+from bench.usage import listener_of, suspended
 from cluster.local_ring.ring import LocalRing
 from tests.integration.barrier import settled
 from tests.integration.command_rig import Cli
@@ -72,11 +73,9 @@ async def test_an_agent_has_left_once_its_slowest_shard_has(
         await define(session, ring, SUM)
         await all_met(session, ring)
         await settled(ring)
-        a, slow = ring["a"], [ring[name].proxies[1] for name in "ab"]
+        a, b = ring["a"], ring["b"]
         for member in ("m0", "m1", "m2", "m3"):
             await add(session, a, member, 5)
-        for proxy in slow:
-            proxy.cut()
 
         async def first_ended() -> bool:
             try:
@@ -86,10 +85,10 @@ async def test_an_agent_has_left_once_its_slowest_shard_has(
                 return True
 
         async with asyncio.TaskGroup() as tasks:
-            leaves = tasks.create_task(Cli(a).call("ring", "leave", "--force"))
-            await eventually(first_ended)
-            assert not leaves.done()
-            for proxy in slow:
-                proxy.heal()
+            # Blocking its port would not isolate shard 1: peers fall back to the base port.
+            with suspended(listener_of(b.process.pid, b.port + 1)):
+                leaves = tasks.create_task(Cli(a).call("ring", "leave", "--force"))
+                await eventually(first_ended)
+                assert not leaves.done()
         said = leaves.result()
         assert (said.exit_code, "a has left the ring" in said.output) == (0, True), said.output
