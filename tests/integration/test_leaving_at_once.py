@@ -6,6 +6,7 @@ import asyncio
 
 import aiohttp
 
+from agent.gossip.leaving import LINGER_S
 from bench.usage import listener_of, suspended
 from cluster.local_ring.ring import LocalRing
 from tests.integration.barrier import settled
@@ -67,7 +68,7 @@ async def test_of_agents_that_leave_together_the_last_ones_stay_until_another_is
 async def test_an_agent_has_left_once_its_slowest_shard_has(
     session: aiohttp.ClientSession,
 ) -> None:
-    """Shard 0, which was asked, ends long before: the command goes on to wait for the other."""
+    """Shard 0 finishes first. It keeps the base port open, and the command waits for shard 1."""
     shards = {**SETTINGS, "ring": {**SETTINGS["ring"], "shards": 2}}
     async with LocalRing(("a", "b"), links=True, settings=shards) as ring:
         await define(session, ring, SUM)
@@ -77,18 +78,17 @@ async def test_an_agent_has_left_once_its_slowest_shard_has(
         for member in ("m0", "m1", "m2", "m3"):
             await add(session, a, member, 5)
 
-        async def first_ended() -> bool:
-            try:
-                async with session.get(f"{a.url}/healthz"):
-                    return False
-            except aiohttp.ClientError:
-                return True
+        async def phase(shard):
+            async with session.get(f"{a.url}/v1/ring?shard={shard}") as response:
+                return ((await response.json())["leaving"] or {}).get("phase")
 
         async with asyncio.TaskGroup() as tasks:
             # Blocking its port would not isolate shard 1: peers fall back to the base port.
             with suspended(listener_of(b.process.pid, b.port + 1)):
                 leaves = tasks.create_task(Cli(a).call("ring", "leave", "--force"))
-                await eventually(first_ended)
+                await eventually(lambda: phase(0), equals="left")
+                await asyncio.sleep(LINGER_S + 1)  # on its own, shard 0 would have exited by now
+                assert await phase(1) == "draining"
                 assert not leaves.done()
         said = leaves.result()
         assert (said.exit_code, "a has left the ring" in said.output) == (0, True), said.output
