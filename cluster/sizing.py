@@ -1,48 +1,99 @@
-"""Sizing: how many shards and machines a region needs, calculated from measured figures. Pure.
+"""Estimates the shards, machines, memory and disk that one region needs.
 
-The figures are those of docs/benchmarks.md; docs/operations/sizing.md names every assumption.
+Unit costs are benchmark output (bench/unit_costs.py); docs/operations/sizing.md has the model.
 """
 
 from __future__ import annotations
 
+import json
 import math
 import random
 from dataclasses import dataclass
 from itertools import cycle, islice
+from pathlib import Path
 
-# Measured: docs/benchmarks.md. Processor time in µs, sizes in bytes.
-RESULT_US, FLUSH_US = 300, 150  # of a match result, in its shard's process and in its flushes
-MERGED_US = 150  # of a result from another region
-RESULT_BYTES = 26_000  # written to disk
-KEY_BYTES, MEMBER_BYTES, RANK_BYTES = 270, 110, 120  # a key; a member on disk, and in Redis
-AGENT_BYTES = 300_000_000
-RANKS_A_S = 100_000  # updates of one Redis, which uses one core
+COSTS_FILE = Path(__file__).with_name("unit_costs.json")
 
-# Assumed.
-REACH = (1, 2, 4)  # members of a ranking for each daily player: a day, a week, a season
-PEAK = 10.0  # results a second at the peak, to the day's mean
-BUSY_MAX = 0.6  # of processors and disks at the peak
-CORES, MEMORY_BYTES, DISK_BYTES_A_S = 8, 64_000_000_000, 500_000_000  # of a machine
-SHARDS_MAX = 64
+PEAK = 10.0  # peak rate divided by the daily mean
+BUSY_MAX, MEMORY_USED_MAX = 0.6, 0.8  # utilization at the peak
+CORES, MEMORY_BYTES, DISK_BYTES_PER_S = 8, 64_000_000_000, 500_000_000  # per machine
+SHARD_COUNTS = (1, 2, 4, 8, 16, 32, 64)
+SEASON_DAYS = 90
+DAY_S = 86_400
+KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
+KEY_INDEX_BYTES = 12  # the memory budget per live key
 
 STEP_S, SIMULATED_S = 0.005, 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
-    """What one region needs; every region stores and ranks the results of all.
+class UnitCosts:
+    """Measured costs. bench/unit_costs.py names the figure behind each field."""
 
-    results_a_s: of all regions at the peak.
-    busy: by resource, which part of it is used at the peak.
+    result_us: float
+    flush_us: float
+    merge_us: float
+    written_bytes: float
+    agent_mib: float
+    rank_bytes: float
+    score_bytes: float
+    key_bytes: float
+    final_bytes: float
+    redis_update_us: float
+    read_us: float
+    read_shard_us: float
+    redis_read_us: float
+    redis_read_shard_us: float
+
+
+def measured_costs() -> UnitCosts:
+    """Load the costs from the published benchmark run."""
+    return UnitCosts(**json.loads(COSTS_FILE.read_text()))
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """A game's traffic and retention. `tallyring size --help` describes the fields."""
+
+    players: int
+    matches: float = 10.0
+    boards: int = 3
+    regions: int = 3
+    modes: int = 1
+    reads: float = 17.0
+    days: int = 9
+    weeks: int = 6
+    seasons: int = 1
+    history_days: int = 365
+    key_hours: float = 1.0
+    facts_max: int = 50_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """What one region needs. Every region stores and ranks the results of all regions.
+
+    results_a_s: peak results per second, in all regions together.
+    reads_per_s: peak rank reads per second, in this region.
+    disk_bytes: scores, live keys and `finals_bytes`.
+    busy: utilization at the peak, by resource.
+    outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops key
+        expiry, before shards reach `facts_max`. The keys then need `outage_disk_bytes` more.
     """
 
     results_a_s: float
+    reads_per_s: float
     shards: int
     redis_servers: int
     machines: int
     agents_bytes: int
     redis_bytes: int
     disk_bytes: int
+    finals_bytes: int
+    written_bytes_per_s: int
+    outage_at_peak_s: int
+    outage_at_mean_s: int
+    outage_disk_bytes: int
     busy: dict[str, float]
 
     @property
@@ -52,52 +103,80 @@ class Size:
         return name, 1 / self.busy[name]
 
 
-def size_of(players: int, matches: float, rankings: int, regions: int = 3) -> Size:
-    """The size of a region.
-
-    Args:
-        players: a day, in all regions.
-        matches: results of a player a day.
-        rankings: in how many windows each result counts, such as a day, a week and a season.
+def size_of(load: Workload, costs: UnitCosts) -> Size:
+    """Size one region.
 
     Raises:
-        ValueError: more than SHARDS_MAX shards would be needed.
+        ValueError: the load exceeds the maximum number of shards.
     """
-    results_a_s = PEAK * players * matches / 86_400
-    here = 1 / regions
-    shard_s = results_a_s * (here * RESULT_US + (1 - here) * MERGED_US) / 1e6
-    shards = 2 ** math.ceil(math.log2(max(1.0, shard_s / BUSY_MAX)))
-    if shards > SHARDS_MAX:
-        raise ValueError(f"{shards} shards are required; the maximum is {SHARDS_MAX}")
-    updates_a_s = results_a_s * rankings
-    redis_servers = math.ceil(updates_a_s / RANKS_A_S / BUSY_MAX)
-    members = [players * each for each in islice(cycle(REACH), rankings)]
-    redis_bytes = RANK_BYTES * (sum(members) + max(members))  # one is being filled again
-    agents_bytes = shards * AGENT_BYTES
-    cores = shard_s + results_a_s * FLUSH_US / 1e6 + updates_a_s / RANKS_A_S
-    written = results_a_s * RESULT_BYTES
+    results_per_s = PEAK * load.players * load.matches / DAY_S
+    reads_per_s = PEAK * load.players * load.reads / DAY_S / load.regions
+    key_lifetime_s = load.key_hours * 3_600 + KEY_BUCKET_S
+    whole_days, rest_s = divmod(key_lifetime_s, DAY_S)
+    live_keys = load.players * load.matches * (whole_days + min(1.0, PEAK * rest_s / DAY_S))
+    # The benchmark counts each result in three windows. Fewer are not assumed to be cheaper.
+    work_per_s = results_per_s * max(1.0, load.boards / 3)
+    write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
+    for shards in SHARD_COUNTS:
+        read_us = costs.read_us + (shards - 1) * costs.read_shard_us
+        shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
+        flush_cores = work_per_s * costs.flush_us / 1e6
+        if max(shard_cores, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
+            break
+    else:
+        raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
+
+    redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
+    update_us = load.boards * costs.redis_update_us
+    redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
+    scores, largest_window, final_rows = _stored_rows(load)
+    redis_bytes = costs.rank_bytes * (scores + largest_window)  # with room for one rebuild
+    usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
+    redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
+    agents_bytes = shards * costs.agent_mib * 2**20 + live_keys * KEY_INDEX_BYTES
+    cores, written = shard_cores + flush_cores + redis_cores, work_per_s * costs.written_bytes
     machines = math.ceil(
         max(
             cores / CORES / BUSY_MAX,
-            written / DISK_BYTES_A_S / BUSY_MAX,
-            (redis_bytes + agents_bytes) / MEMORY_BYTES / 0.8,
+            written / DISK_BYTES_PER_S / BUSY_MAX,
+            (redis_bytes + agents_bytes) / usable_bytes,
         )
     )
+    finals_bytes, spare_keys = final_rows * costs.final_bytes, shards * load.facts_max - live_keys
     return Size(
-        results_a_s=results_a_s,
+        results_a_s=results_per_s,
+        reads_per_s=reads_per_s,
         shards=shards,
         redis_servers=redis_servers,
         machines=machines,
-        agents_bytes=agents_bytes,
-        redis_bytes=redis_bytes,
-        disk_bytes=int(MEMBER_BYTES * sum(members) + KEY_BYTES * results_a_s * 3_600),
+        agents_bytes=round(agents_bytes),
+        redis_bytes=round(redis_bytes),
+        disk_bytes=round(scores * costs.score_bytes + live_keys * costs.key_bytes + finals_bytes),
+        finals_bytes=round(finals_bytes),
+        written_bytes_per_s=round(written),
+        outage_at_peak_s=round(spare_keys / results_per_s),
+        outage_at_mean_s=round(spare_keys / results_per_s * PEAK),
+        outage_disk_bytes=round(spare_keys * costs.key_bytes),
         busy={
-            "the processes of the shards": shard_s / shards,
+            "the processes of the shards": shard_cores / shards,
+            "flush processes": flush_cores / shards,
             "all processors": cores / CORES / machines,
-            "the disks": written / DISK_BYTES_A_S / machines,
-            "Redis": updates_a_s / RANKS_A_S / redis_servers,
+            "the disks": written / DISK_BYTES_PER_S / machines,
+            "Redis": redis_cores / redis_servers,
         },
     )
+
+
+def _stored_rows(load: Workload) -> tuple[int, int, int]:
+    """Return the retained scores, those in the largest window, and the rows of final standings."""
+    kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
+    scores = largest_window = final_rows = 0
+    for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
+        members = load.players * members_per_daily_player
+        scores += load.modes * members * retained
+        final_rows += load.modes * members * (load.history_days // length_days)
+        largest_window = max(largest_window, members)
+    return scores, largest_window, final_rows
 
 
 def wait_ms(size: Size, load: float, seed: int = 1) -> float | None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from typing import Any, TypeVar
 
 import click
 
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
-from cluster.sizing import Size, size_of, wait_ms
+from cluster.sizing import Size, Workload, measured_costs, size_of, wait_ms
 
+F = TypeVar("F", bound=Callable[..., Any])
 UNITS = {"k": 1_000, "M": 1_000_000}
 
 
@@ -34,35 +37,50 @@ class Number(click.ParamType[int]):
         return number
 
 
+def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], F]:
+    """Declare the option for a field of Workload, with the field's default."""
+    flag, default = f"--{field.replace('_', '-')}", getattr(Workload(players=1), field)
+    return click.option(flag, type=kind, default=default, show_default=True, help=text)
+
+
 @click.command(epilog="Example: tallyring size --players 25M --matches 10 --boards 3")
 @click.option(
     "--players", type=Number(), required=True, help="Daily active players, for example 800k or 25M."
 )
-@click.option(
-    "--matches",
-    type=click.FloatRange(0, min_open=True),
-    default=10.0,
-    show_default=True,
-    help="Results per player per day.",
+@_option("matches", click.FloatRange(0, min_open=True), "Results per player per day.")
+@_option(
+    "boards",
+    click.IntRange(1, 100),
+    "Rankings updated per result, for example 3 for daily, weekly and season.",
 )
-@click.option(
-    "--boards",
-    type=click.IntRange(1, 100),
-    default=3,
-    show_default=True,
-    help="Rankings updated per result, for example 3 for daily, weekly and season.",
+@_option("regions", click.IntRange(1, 64), "Number of regions.")
+@_option(
+    "modes",
+    click.IntRange(1, 10_000),
+    "Separate boards, such as game modes, that each player appears on.",
 )
+@_option("reads", click.FloatRange(0), "Exact rank reads per player per day.")
+@_option("days", click.IntRange(1), "Daily windows retained, including the current one.")
+@_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")
+@_option("seasons", click.IntRange(1), "Seasons retained, including the current one.")
+@_option("history_days", click.IntRange(0), "Days of final standings to provide disk for.")
+@_option("key_hours", click.FloatRange(0, 168), "Idempotency key retention, in hours.")
+@_option("facts_max", Number(), "The agent.facts_max setting: live keys per shard.")
 @click.option(
-    "--regions", type=click.IntRange(1, 64), default=3, show_default=True, help="Number of regions."
+    "--rank-bytes",
+    type=click.IntRange(1, 10_000),
+    help="Redis memory per sorted set member, if it differs from the benchmark's.",
 )
 @json_option
-def size(players: int, matches: float, boards: int, regions: int, as_json: bool) -> None:
+def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     """Estimate the shards, machines and memory needed per region.
 
     See docs/operations/sizing.md for the assumptions.
     """
+    costs = measured_costs()
+    costs = replace(costs, rank_bytes=rank_bytes or costs.rank_bytes)
     try:
-        found = size_of(players, matches, boards, regions)
+        found = size_of(Workload(**workload), costs)
     except ValueError as error:
         raise CommandError(str(error), "split the game into several rings") from None
     if as_json:
@@ -80,18 +98,26 @@ def size(players: int, matches: float, boards: int, regions: int, as_json: bool)
     what, times = found.full_first
     what = what.replace("the processes of the shards", "shard CPU")  # --json keeps the old value
     say(f"First bottleneck: {what}, at {times:.1f} times the peak.")
+    say(
+        f"A region may be unreachable for {found.outage_at_peak_s / 3_600:,.1f} hours at the peak"
+        f" rate, or {found.outage_at_mean_s / 3_600:,.1f} at the mean rate, before keyed writes are"
+        f" rejected. The keys then need {gigabytes(found.outage_disk_bytes)} more disk."
+    )
 
 
 def rows_of(found: Size) -> list[tuple[str, str]]:
     """The size as rows of a table."""
     return [
         ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
+        ("peak rank reads per second, this region", f"{found.reads_per_s:,.0f}"),
         ("shards", str(found.shards)),
         ("machines with 8 cores and 64 GB", str(found.machines)),
         ("Redis", plural(found.redis_servers, "server")),
         ("Redis memory", gigabytes(found.redis_bytes)),
         ("agent memory", gigabytes(found.agents_bytes)),
         ("disk", gigabytes(found.disk_bytes)),
+        ("of which final standings", gigabytes(found.finals_bytes)),
+        ("peak disk writes", f"{found.written_bytes_per_s / 1e6:,.1f} MB/s"),
     ]
 
 

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+from dataclasses import fields, replace
+
 import pytest
 from click.testing import CliRunner
 
+from agent.config import AgentSection
 from cluster.commands.size import gigabytes, size
-from cluster.sizing import size_of, wait_ms
+from cluster.sizing import UnitCosts, Workload, measured_costs, size_of, wait_ms
 from tests.unit.documents import page
 
+COSTS = replace(
+    UnitCosts(*(1 for _ in fields(UnitCosts))),
+    result_us=300,
+    merge_us=150,
+    read_us=100,
+    written_bytes=5_000,
+    rank_bytes=120,
+)
 PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 million": 25 * 10**6}
 
 
 @pytest.mark.parametrize("text", PLAYERS)
 def test_the_page_has_the_table(text: str) -> None:
-    found = size_of(PLAYERS[text], 10, 3)
+    found = size_of(Workload(PLAYERS[text]), measured_costs())
     numbers = found.shards, found.machines, found.redis_servers
     row = (text, f"{found.results_a_s:,.0f}", *numbers, gigabytes(found.redis_bytes))
     assert f"| {' | '.join(map(str, row))} | {gigabytes(found.disk_bytes)} |" in page(
@@ -22,16 +33,41 @@ def test_the_page_has_the_table(text: str) -> None:
     )
 
 
-def test_a_region_that_counts_everything_itself_needs_what_the_results_cost() -> None:
-    found = size_of(8_640_000, 1, 1, regions=1)  # 1,000 results a second at the peak
-    assert found.results_a_s == 1_000
-    assert found.busy["the processes of the shards"] == pytest.approx(0.3)
-    assert (found.shards, found.machines) == (1, 1)
-    assert found.redis_bytes == 2 * 120 * 8_640_000
+def test_cpu_covers_writes_and_reads():
+    load = Workload(8_640_000, matches=1, regions=1, reads=0)  # 1,000 results/s at the peak
+    writes = size_of(load, COSTS)
+    assert writes.results_a_s == 1_000
+    assert writes.busy["the processes of the shards"] == pytest.approx(0.3)
+    assert (writes.shards, writes.machines, writes.written_bytes_per_s) == (1, 1, 5_000_000)
+    with_reads = size_of(replace(load, reads=5), COSTS)
+    assert with_reads.shards == 2
+    assert with_reads.busy["the processes of the shards"] == pytest.approx((0.3 + 0.505) / 2)
+
+
+def test_storage_covers_retention_boards_and_final_standings():
+    one = size_of(Workload(25_000_000), COSTS)
+    assert one.redis_bytes == 87 * 10**9
+    assert one.finals_bytes == 25_000_000 * (365 + 2 * 52 + 4 * 4)
+    two = size_of(Workload(25_000_000, modes=2), COSTS)
+    assert (two.redis_bytes, two.finals_bytes) == (162 * 10**9, 2 * one.finals_bytes)
+
+
+def test_redis_memory_per_member_can_be_overridden():
+    assert "87.0 GB" in CliRunner().invoke(size, ["--players=25M", "--rank-bytes=120"]).output
+
+
+def test_the_key_limit_bounds_outages_and_adds_shards():
+    load = Workload(8_640_000, matches=1, reads=0)
+    assert size_of(load, COSTS).outage_at_peak_s == (50_000_000 - 4_500_000) // 1_000
+    assert size_of(replace(load, key_hours=168), COSTS).shards == 4  # 61 million live keys
+
+
+def test_the_default_key_limit_is_the_agents():
+    assert Workload(1).facts_max == AgentSection(region="eu").facts_max
 
 
 def test_queues_grow_where_there_is_more_work_than_time() -> None:
-    found = size_of(5_000_000, 10, 3)
+    found = size_of(Workload(5_000_000), COSTS)
     what, times = found.full_first
     assert what == "the processes of the shards"
     calm, full = wait_ms(found, 0.5 * times), wait_ms(found, 0.99 * times)
