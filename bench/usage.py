@@ -53,7 +53,7 @@ def listener_of(pid: int, port: int) -> int:
     for process in reversed(_tree(pid)):
         with suppress(psutil.NoSuchProcess):
             if any(socket.laddr[1:] == (port,) for socket in process.net_connections("tcp")):
-                return process.pid
+                return int(process.pid)
     raise LookupError(f"no process listens on port {port}")
 
 
