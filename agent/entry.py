@@ -127,7 +127,7 @@ def name_bytes(name: str, field: str = "member") -> bytes:
         raise Malformed(
             f"{len(data)} bytes of UTF-8 exceed the limit of {MEMBER_BYTES_MAX}", field=field
         )
-    if b"\0" in data:
+    if 0 in data:
         raise Malformed("must not contain a NUL character", field=field)
     return data
 

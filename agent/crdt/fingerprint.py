@@ -10,6 +10,7 @@ decayed. Against accidents, not against an adversary.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import blake2b
 from struct import Struct, error
 from typing import NamedTuple
@@ -19,6 +20,8 @@ from agent.crdt.cell import Key, Row, RowParts, Value
 
 BUCKETS = 1024
 _head = Struct(">HHHqq").pack
+_signed: Callable[[bytes], tuple[int]] = Struct(">q").unpack
+_new_hash = blake2b(digest_size=8).copy  # half the cost of the constructor
 
 
 class Change(NamedTuple):
@@ -43,10 +46,16 @@ def bucket_of(key: Key) -> int:
 
 def fingerprint(row: Row | RowParts) -> int:
     """The fingerprint of a row's key and value, as a signed 64-bit integer."""
-    space, member, slot, major, minor, body = row[:6]
-    head = _head(len(space), len(member), len(slot), major, minor)
-    digest = blake2b(head + space + member + slot + body, digest_size=8).digest()
-    return int.from_bytes(digest, signed=True)
+    return fingerprint_of(row[0], row[1], row[2], row[3], row[4], row[5])
+
+
+def fingerprint_of(
+    space: bytes, member: bytes, slot: bytes, major: int, minor: int, body: bytes
+) -> int:
+    """As `fingerprint`, for callers that have the parts of a row."""
+    head, hashed = _head(len(space), len(member), len(slot), major, minor), _new_hash()
+    hashed.update(b"".join((head, space, member, slot, body)))
+    return _signed(hashed.digest())[0]
 
 
 def fits(row: Row, mark: int) -> bool:

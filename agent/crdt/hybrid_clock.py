@@ -30,7 +30,8 @@ def ms_of(hybrid_time: int) -> int:
 
 def tick(clock: int, now_ms: int) -> int:
     """The time of a local event: above all that were given or received."""
-    time = max(clock, of_ms(now_ms)) + 1
+    physical = now_ms << COUNTER_BITS
+    time = (clock if clock > physical else physical) + 1
     return time if time & COUNTER_MASK else time + 1
 
 

@@ -18,7 +18,7 @@ The body is frozen: tests/golden/.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from hashlib import blake2b
 from typing import NamedTuple, TypeAlias
@@ -71,6 +71,7 @@ record_of: Callable[[RecordParts], IdempotencyRecord] = partial(tuple.__new__, I
 """From its parts in order, without the cost of a call in Python: for the hot paths."""
 
 
+_new_hash = blake2b(digest_size=CONTENT_BYTES).copy
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[bytes, int, tuple[Effect, ...]]).decode
 
@@ -85,10 +86,12 @@ class Excess(NamedTuple):
 
 def content_of(amount: int, at_ms: int) -> bytes:
     """The digest of an entry's content without its board, member and key."""
-    return blake2b(_encode((amount, at_ms)), digest_size=CONTENT_BYTES).digest()
+    hashed = _new_hash()
+    hashed.update(_encode((amount, at_ms)))
+    return hashed.digest()
 
 
-def pack(record: IdempotencyRecord) -> Value:
+def pack(record: tuple[int, int, bytes, int, Sequence[EffectParts]]) -> Value:
     """The cell of a record."""
     return (record[0], record[1], _encode(record[2:]))
 

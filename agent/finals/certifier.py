@@ -156,7 +156,7 @@ class Certifier:
             for space in outcome.late:
                 self._look_again(space)
                 self._late_due = True
-            for row in outcome.rows:
+            for row in outcome.rows if MARKS_SPACE in outcome.spaces else ():
                 if row[0] == MARKS_SPACE and row[2][0] in FINAL_KINDS:
                     self._look_again(row[1])
                     self._late_due |= row[2][0] == Kind.OVERRIDE

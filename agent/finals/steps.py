@@ -116,12 +116,11 @@ def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
     if commit.mended:
         for window in pending.values():
             window.sum = None  # no outcome tells what was damaged: it is read again
-    for first_lsn, outcome in commit.outcomes:
-        newest = first_lsn + len(outcome.rows) - 1
+    for _, outcome in commit.outcomes:
         for space, added in outcome.late.items():
             known = pending.get(space)
             if known is not None and known.sum is not None:
-                known.sum.add(newest, added)
+                known.sum.add(outcome.state.lsn, added)
 
 
 # --- actions -------------------------------------------------------------------------------

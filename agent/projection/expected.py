@@ -7,10 +7,10 @@ may be written in any order, and more than once.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import NamedTuple
+
+import msgspec
 
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
@@ -20,6 +20,10 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.adjustment import ADJUSTMENT_KINDS, OVERLAY_SLOT, adjustment_in
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
+from agent.crdt.own_counter import (
+    OwnCounter,
+    total_part,
+)
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
 from agent.crdt.total import NEVER_MS, Total, contribution
 from agent.projection.policy import FOLLOWED, policy_of
@@ -31,7 +35,7 @@ COUNTED_CELLS = 5_000  # read at a time to count members
 TOTAL_MEMBERS_MAX = 10_000_000  # counted for display
 
 
-class Projected(NamedTuple):
+class Projected(msgspec.Struct, gc=False):
     """A member as Redis should have it.
 
     composite: its score in the sorted set; None: it is not in the set.
@@ -41,11 +45,6 @@ class Projected(NamedTuple):
     member: bytes
     composite: bytes | None
     score: int
-
-
-# From its parts in order, without the cost of a call in Python.
-_projected_of: Callable[[tuple[bytes, bytes, bytes, int]], Projected]
-_projected_of = partial(tuple.__new__, Projected)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,11 +144,17 @@ def changes_in(
     by_space.update(dict.fromkeys(FOLLOWED, own))
     totals: dict[MemberKey, Total | None] = {}
     standings: dict[Row, Standing | None] = {}
+    counted: defaultdict[bytes, dict[bytes, OwnCounter]] = defaultdict(dict)
     for batch in batches:
         standings.update(batch.standings)
         totals.update(batch.totals)
         for row in batch.rows:
             by_space[row[0]].append(row)
+        for space, member in batch.totals if counted else ():  # these are newer
+            counted[space].pop(member, None)
+        for (space, _), counters in batch.counters.columns.items():
+            counted[space].update(counters)
+            by_space.setdefault(space, [])
     members: list[Projected] = []
     clamped = 0
     for space, rows in by_space.items():
@@ -158,7 +163,9 @@ def changes_in(
             continue
         rule, encoding = placed.board.scoring, placed.encoding
         kinds, limit = rule.kinds, encoding.score_limit
-        changed = {row[1]: row for row in rows if row[2][0] in kinds}
+        counters = counted[space]
+        clamped += _project_counters(placed, counters, members)
+        changed = {row[1]: row for row in rows if row[2][0] in kinds and row[1] not in counters}
         adjusted = rule.register is not None and (
             placed.board.has_adjusted_registers
             or not ADJUSTMENT_KINDS.isdisjoint([row[2][0] for row in rows])
@@ -183,13 +190,30 @@ def changes_in(
     return Changes(members, own, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped)
 
 
+def _project_counters(
+    placed: BoardWindow, counters: Mapping[bytes, OwnCounter], members: list[Projected]
+) -> int:
+    """Append the members of these counters; returns how many of their scores are clamped."""
+    space, rule, encoding, clamped = placed.space, placed.board.scoring, placed.encoding, 0
+    limit, plain = encoding.score_limit, rule.plain_total
+    for member, counter in counters.items():
+        if plain and 0 < (score := counter[0]) <= limit:  # the most frequent case
+            composite = b"%d" % encoding.composite(score, counter[1])
+            members.append(Projected(space, member, composite, score))
+        else:
+            standing = rule.standing(total_part(counter))
+            members.append(_projected(space, member, encoding, standing))
+            clamped += standing is not None and abs(standing.score) > limit
+    return clamped
+
+
 def _projected(
     space: bytes, member: bytes, encoding: ScoreEncoding, standing: Standing | None
 ) -> Projected:
     if standing is None:
         return Projected(space, member, None, 0)
     composite = encoding.composite(standing[0], standing[1])
-    return _projected_of((space, member, b"%d" % composite, standing[0]))
+    return Projected(space, member, b"%d" % composite, standing[0])
 
 
 def read_members(

@@ -8,6 +8,8 @@ complete at once. All others are filled by a backfill.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+from operator import attrgetter
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
@@ -396,32 +398,28 @@ class MaterialisedWindows:
     def put(self, change: Change, members: Iterable[Projected]) -> int:
         """Add the steps that write these members; returns how many of them have a window."""
         sets: dict[str, tuple[MaterialisedWindow, list[bytes]]] = {}
-        count = 0
-        space, window, name = b"", None, ""
-        keys: list[tuple[str, list[bytes]]] = []  # where members of this space go
-        for row in members:
-            if row[0] != space:
-                space = row[0]
-                window = self._at(space, change)
-                if window is not None:
-                    name = window.placed.board.name
-                    window_keys = self._sets_of(window)
-                    keys = [(key, sets.setdefault(key, (window, []))[1]) for key in window_keys]
+        count, hides = 0, self.policy.hides
+        for space, rows in groupby(members, attrgetter("space")):
+            window = self._at(space, change)
             if window is None:
                 continue
-            composite = None if self.policy.hides(row.member, name) else row.composite
-            window.shrank = window.shrank or composite is None
-            for key, pairs in keys:
-                if composite is None:
-                    change.remove(key, row.member)
+            name, keys = window.placed.board.name, self._sets_of(window)
+            pairs: list[bytes] = []
+            for row in rows:
+                if row.composite is None or hides(row.member, name):
+                    window.shrank = True
+                    for key in keys:
+                        change.remove(key, row.member)
                 else:
-                    pairs.extend((composite, row.member))
-            if name == COUNTERS and not self.policy.erased.closed(row.member):
-                if row.composite is None:
-                    change.unlink(self._keys.counter(row.member))
-                else:
-                    change.put(self._keys.counter(row.member), b"%d" % row.score)
-            count += 1
+                    pairs += (row.composite, row.member)
+                if name == COUNTERS and not self.policy.erased.closed(row.member):
+                    if row.composite is None:
+                        change.unlink(self._keys.counter(row.member))
+                    else:
+                        change.put(self._keys.counter(row.member), b"%d" % row.score)
+                count += 1
+            for key in keys:
+                sets.setdefault(key, (window, []))[1].extend(pairs)
         for key, (window, pairs) in sets.items():
             if pairs:
                 self.set_scores(window, key, pairs, change)

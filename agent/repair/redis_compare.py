@@ -52,6 +52,7 @@ DIFFERENCES_MAX = 100  # listed; all are counted
 LOOKS_MAX = 5  # at a member that differs
 SETTLE_S = 10.0  # for the watermark to pass the state that was compared
 POLL_S = 0.02
+UNFLUSHED_MAX = 5_000  # members that are counted one by one, competing with writes for the GIL
 NO_KEY, NO_EXPIRY = -2, -1  # answers of PTTL
 
 
@@ -294,12 +295,16 @@ class WindowComparer:
             lambda snapshot: (_expected(snapshot, placed, names), snapshot.newest_lsn)
         )
 
-    async def _count_sqlite(self) -> tuple[int, int]:
-        """How many members the set should have, and the lsn of that state."""
-        placed = self._placed
-        return await self._readers.read(
-            lambda snapshot: (count_ranked(snapshot, placed), snapshot.newest_lsn)
-        )
+    async def _count_sqlite(self, lsn: int) -> int | None:
+        """How many members the set should have at an lsn; None if the window is too busy."""
+
+        def count(snapshot: SqliteSnapshot) -> int | None:
+            unflushed = snapshot.unflushed_members(self._placed.space)
+            if snapshot.newest_lsn != lsn or unflushed > UNFLUSHED_MAX:
+                return None
+            return count_ranked(snapshot, self._placed)
+
+        return await self._readers.read(count)
 
     # --- Redis -----------------------------------------------------------------------------
 
@@ -349,12 +354,12 @@ class WindowComparer:
         """The members in SQLite and in Redis, at one lsn; None where it keeps moving."""
         for _ in range(LOOKS_MAX):
             before = await self._watermark()
-            in_sqlite, lsn = await self._count_sqlite()
             in_redis = int(await self._client.command("ZCARD", self._key))
             after = await self._watermark()
             if before is None or after is None:
                 return None
-            if before.lsn == after.lsn == lsn:
+            in_sqlite = await self._count_sqlite(after.lsn) if before.lsn == after.lsn else None
+            if in_sqlite is not None:
                 return in_sqlite, in_redis
             await asyncio.sleep(POLL_S)
         return None

@@ -15,7 +15,7 @@ from agent.replica.write_batch import WriteBatch
 def adjusted_standings(batch: WriteBatch, outcome: Outcome) -> dict[Row, Standing | None]:
     """On boards with adjusted registers, each changed member's standing, by its last row."""
     standings: dict[Row, Standing | None] = {}
-    for space in sorted({row[0] for row in outcome.rows}):
+    for space in sorted(outcome.spaces):
         placed = outcome.state.catalog.placed(space)
         if placed is None or not placed.board.has_adjusted_registers or not placed.counted.shown:
             continue
@@ -26,7 +26,7 @@ def adjusted_standings(batch: WriteBatch, outcome: Outcome) -> dict[Row, Standin
         slots, loaded = (OVERLAY_SLOT, rule.register.to_bytes()), batch.loaded.cells
         keys = ((space, member, slot) for member in rows for slot in slots)
         if missing := {key for key in keys if key not in loaded}:
-            batch.know(batch.load(ReadSet(missing)))
+            batch.loaded.update(batch.load(ReadSet(missing)))
         for member, row in rows.items():
             standings[row] = rule.standing_from(partial(_value, batch, space, member))
     return standings

@@ -55,7 +55,11 @@ def apply(
     """
     reads = read_set(state, operations, now_ms)
     own_seq = state.seq + reads.keyed + 1
-    batch = WriteBatch(state, load(reads), now_ms, own_seq, sorted(reads.incs), records_max, load)
+    only_entries = all(operation.is_entries for operation in operations)
+    loaded = load(reads if only_entries else reads.expanded())
+    batch = WriteBatch(
+        state, loaded, now_ms, own_seq, sorted(reads.incs), records_max, load, only_entries
+    )
     answers: list[Answer] = []
     for operation in operations:
         given = operation.apply_all(batch)

@@ -14,7 +14,7 @@ from agent.boards.rules.base import (
     errors_of,
     refusal,
 )
-from agent.crdt import hybrid_clock, idempotency_record
+from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
@@ -34,7 +34,7 @@ class Write(Operation):
     groups: tuple[Group, ...]
     partial: bool = False
 
-    from_client = True
+    from_client = is_entries = True
 
     @property
     def cost(self) -> int:
@@ -97,7 +97,7 @@ class CountedWrite(Operation):
     state: State
     loaded: WorkingSet
 
-    from_client = True
+    from_client = is_entries = True
     alone = True
 
     @property
@@ -111,7 +111,7 @@ class CountedWrite(Operation):
 
     def holds(self, now: State, changed: Iterable[Key], records_max: int) -> bool:
         """Whether it would be counted in the same way after these cells have `changed`."""
-        before, loaded = self.state, self.loaded
+        before = self.state
         if not (
             now.inc == before.inc
             and now.retired_because is before.retired_because
@@ -124,12 +124,7 @@ class CountedWrite(Operation):
         timed = any(each.hlc != before.hlc and not each.records for each in self.effects)
         if timed and now.hlc != before.hlc:
             return False  # its values have times of the clock; in records these can be moved
-        return not any(
-            key in loaded.cells
-            or key[:2] in loaded.totals
-            or (key[0], key[1], key[2][:-8]) in loaded.groups
-            for key in changed
-        )
+        return not self.loaded.depends_on(changed)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """Nothing more; each record gets a number of its own."""
@@ -137,17 +132,17 @@ class CountedWrite(Operation):
 
     def apply(self, batch: WriteBatch) -> Answer:
         """Take over what was counted, at the time of the clock."""
-        batch.know(self.loaded)
+        batch.loaded.update(self.loaded)
         hlc = batch.state.hlc
         has_moved = hlc != self.state.hlc
         effects = []
         for effect in self.effects:
             records = effect.records
             if has_moved:
-                records = []
-                for key, record in effect.records:
+                records = {}
+                for key, (_, at_ms, body) in effect.records.items():
                     hlc = hybrid_clock.tick(hlc, batch.now_ms)
-                    records.append((key, record._replace(hlc=hlc)))
+                    records[key] = (hlc, at_ms, body)
             else:
                 hlc = max(hlc, effect.hlc)
             effects.append(replace(effect, records=records, hlc=hlc))
@@ -163,7 +158,9 @@ def counted(
 ) -> CountedWrite:
     """Count a write over a state, whose cells, totals and groups `load` reads; or refuse it."""
     reads = read_set(state, [write], now_ms)
-    batch = WriteBatch(state, load(reads), now_ms, 0, sorted(reads.incs), records_max, load)
+    batch = WriteBatch(
+        state, load(reads), now_ms, 0, sorted(reads.incs), records_max, load, only_entries=True
+    )
     return CountedWrite(write, write.count(batch), state, batch.loaded)
 
 
@@ -197,9 +194,8 @@ class CoalescedWrites(Write):
 
 def take_effect(batch: WriteBatch, effect: Effect) -> None:
     """Write what a group of entries changed: its records first (rule O)."""
-    for key, record in effect.records:
-        batch.write_record(key, idempotency_record.pack(record))
-        batch.more_records += 1
+    batch.write_key_records(effect.records)
+    batch.write_counters(effect.counters)
     batch.write_all(effect.values)
     batch.implied |= effect.implied
     batch.totals.update(effect.totals)

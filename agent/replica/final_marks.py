@@ -173,12 +173,12 @@ class DeleteFinalChunks(StoreOperation):
 def with_late(outcome: Outcome, loaded: WorkingSet) -> Outcome:
     """The outcome with what it does to windows that some agent has closed."""
     state = outcome.state
-    spaces = {row[0] for row in outcome.rows}
     dropped = {row[0] for row in outcome.deleted}
     late: dict[bytes, int | None] = {}
-    for space in spaces | dropped:
+    for space in outcome.spaces | dropped:
         placed = _closed(state, space)
         if placed is not None:
+            outcome = outcome.expanded()
             late[space] = None if space in dropped else _added(placed, space, outcome, loaded)
     if not late:
         return outcome
@@ -228,6 +228,6 @@ def _change(
         old = loaded.cells.get(row[:3])
         before = None if old is None else rule.standing_in(old.value)
         return before, rule.standing_in(row.value)
-    total = loaded.totals.get(row[:2])
+    total = loaded.total(row[:2])
     now = outcome.totals.get(row[:2], total)
     return rule.standing(total), rule.standing(now)

@@ -94,6 +94,11 @@ class Operation(ABC):
         return False
 
     @property
+    def is_entries(self) -> bool:
+        """Whether it only counts local entries: see `WriteBatch.only_entries`."""
+        return False
+
+    @property
     def alone(self) -> bool:
         """Whether it is a transaction of its own: the operations behind it may meet other boards,
         or write as another incarnation."""

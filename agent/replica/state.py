@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
 from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import Aside, aside_in
-from agent.boards.rules.base import Standing
+from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Standing
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
+from agent.crdt.own_counter import (
+    CHANGED,
+    IMPLIED,
+    NO_COUNTER_CHANGES,
+    CounterChanges,
+    Counters,
+    own_counter,
+    total_part,
+)
+from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
 from agent.crdt.total import Total
 from agent.replica.exchange import NO_BOOT, Boot, Reading, Times, VersionVector
@@ -122,11 +132,60 @@ class WorkingSet:
 
     groups: by (space, member, prefix), all cells whose slot begins with the prefix, in the order of
         their slots. They are in `cells` as well.
+    counters, keys: as in `ReadSet`. The records of keys are in `cells` as well.
     """
 
     cells: dict[Key, Row | None]
     totals: dict[MemberKey, Total | None]
     groups: dict[SlotGroup, tuple[Row, ...]] = field(default_factory=dict)
+    counters: Counters = field(default_factory=dict)
+    keys: dict[Buckets, dict[EntryKey, tuple[Row, ...]]] = field(default_factory=dict)
+
+    def update(self, more: WorkingSet) -> None:
+        """Add what another load has read from the same state."""
+        self.cells.update(more.cells)
+        self.totals.update(more.totals)
+        self.groups.update(more.groups)
+        for column, counters in more.counters.items():
+            self.counters.setdefault(column, {}).update(counters)
+        for buckets, keys in more.keys.items():
+            self.keys.setdefault(buckets, {}).update(keys)
+
+    def derive(self, reads: ReadSet, expanded: WorkingSet) -> None:
+        """Add the counters and keys of `reads`, given the result of `reads.expanded()`."""
+        for (space, slot), members in reads.counters.items():
+            counters = self.counters.setdefault((space, slot), {})
+            for member in members:
+                row, total = expanded.cells[space, member, slot], expanded.totals[space, member]
+                counters[member] = own_counter(total, None if row is None else row[3:6])
+        for buckets, keys in reads.keys.items():
+            records = self.keys.setdefault(buckets, {})
+            for key in keys:
+                records[key] = sum([expanded.groups[space, *key] for space in buckets], ())
+                self.cells.update({row[:3]: row for row in records[key]})
+
+    def total(self, owner: MemberKey) -> Total | None:
+        """A member's total, whether it was loaded alone or in a counter."""
+        for (space, _), counters in self.counters.items():
+            if space == owner[0] and owner[1] in counters:
+                return total_part(counters[owner[1]])
+        return self.totals.get(owner)
+
+    def depends_on(self, changed: Iterable[Key]) -> bool:
+        """Whether changes of these cells may have outdated anything here."""
+        counted = {space: counters for (space, _), counters in self.counters.items()}
+        for space, member, slot in changed:
+            if (
+                (space, member, slot) in self.cells
+                or (space, member) in self.totals
+                or (space, member, slot[:-8]) in self.groups
+                or member in counted.get(space, ())
+            ):
+                return True
+            for buckets, keys in self.keys.items() if slot[0] == Kind.RECORD else ():
+                if space in buckets and (member, slot[:-8]) in keys:
+                    return True
+        return False
 
 
 @dataclass(slots=True)
@@ -158,6 +217,8 @@ class Outcome:
     late: by space of a window that some agent has closed and that changed all the same: what that
         adds to the sum of its standings' digests; None where that is not known.
     standings: see agent/replica/adjusted_standings.py.
+    spaces: those of the rows and counters.
+    counters: further changes, which follow the rows in the log.
     """
 
     state: State
@@ -169,11 +230,26 @@ class Outcome:
     implied: Set[Key] = frozenset()
     late: Mapping[bytes, int | None] = field(default_factory=dict)
     standings: Mapping[Row, Standing | None] = field(default_factory=dict)
+    spaces: Set[bytes] = frozenset()
+    counters: CounterChanges = NO_COUNTER_CHANGES
+
+    def expanded(self) -> Outcome:
+        """The same changes, with the counters as rows and totals."""
+        if not self.counters.columns:
+            return self
+        rows, totals, implied = [*self.rows], {**self.totals}, {*self.implied}
+        for key, counter in self.counters.cells():
+            totals[key[:2]] = total_part(counter)
+            if counter[6] >= CHANGED:
+                rows.append(self.counters.row(key, counter))
+            if counter[6] == IMPLIED:
+                implied.add(key)
+        return replace(self, rows=rows, totals=totals, implied=implied, counters=NO_COUNTER_CHANGES)
 
     def durable_change(self, before: State) -> bool:
         """Whether there is anything to write (`times` alone is not)."""
         now = self.state
-        return bool(self.rows or self.deleted) or not (
+        return bool(self.rows or self.deleted or self.counters.columns) or not (
             now.vv is before.vv
             and now.cursors is before.cursors
             and now.seen is before.seen

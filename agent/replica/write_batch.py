@@ -7,16 +7,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from agent.boards.finals import PASSING_KINDS
 from agent.boards.possible import ASIDE
-from agent.boards.rules.base import ReadSet, Writer
+from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Writer
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value, row_of
 from agent.crdt.idempotency_record import IdempotencyRecord
+from agent.crdt.own_counter import (
+    ABSENT,
+    CHANGED,
+    IMPLIED,
+    Column,
+    CounterChanges,
+    Counters,
+    OwnCounter,
+    own_counter,
+    total_part,
+)
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, RING_SPACE
 from agent.crdt.total import Total
+from agent.limits import INT64_MAX, INT64_MIN
 from agent.replica.exchange import NO_BOOT, Boot
 from agent.replica.membership import Cause, Retirement
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
@@ -24,6 +37,25 @@ from agent.replica.state import Alarms, Outcome, State, WorkingSet
 _RESULT, _RETRACTION, _RECORD = bytes([Kind.RESULT]), bytes([Kind.RETRACTION]), int(Kind.RECORD)
 _POLICY_SPACES = frozenset({BOARDS_SPACE, RING_SPACE})
 _GROUPED = frozenset({Kind.RECORD, Kind.RESULT, Kind.RETRACTION})
+
+
+class _Counters(dict[bytes, OwnCounter]):
+    """The counters of one column; missing ones are read on first use."""
+
+    def __init__(self, read: Callable[[bytes], OwnCounter]) -> None:
+        super().__init__()
+        self._read = read
+
+    def __missing__(self, member: bytes) -> OwnCounter:
+        counter = self[member] = self._read(member)
+        return counter
+
+
+def _load_counter(
+    loaded: WorkingSet, load: Callable[[ReadSet], WorkingSet], column: Column, member: bytes
+) -> OwnCounter:
+    loaded.update(load(ReadSet(counters={column: {member}})))
+    return loaded.counters[column][member]
 
 
 @dataclass(slots=True)
@@ -35,6 +67,8 @@ class WriteBatch:
     incs: all incarnations known, those of the batch's rows among them.
     records_max: how many idempotency records are stored at the most.
     load: reads what was not loaded before, once it is met.
+    only_entries: whether all operations are local entries. Nothing reads their counters as cells
+        then, so these stay in `changed_counters` instead of becoming rows and totals.
     rows, deleted, totals: what has changed.
     wrote: whether any of the rows is this agent's own.
     accepted: whether a client's operation was accepted, also if it changed nothing.
@@ -49,6 +83,7 @@ class WriteBatch:
     incs: Sequence[int]
     records_max: int
     load: Callable[[ReadSet], WorkingSet] = lambda _: WorkingSet({}, {})
+    only_entries: bool = False
     rows: dict[Key, Row] = field(default_factory=dict)
     deleted: dict[Key, Row] = field(default_factory=dict)
     totals: dict[MemberKey, Total | None] = field(default_factory=dict)
@@ -60,6 +95,9 @@ class WriteBatch:
     grouped: dict[SlotGroup, dict[bytes, Row]] = field(default_factory=dict)
     copied: set[bytes] = field(default_factory=set)
     implied: set[Key] = field(default_factory=set)
+    changed_counters: Counters = field(default_factory=dict)
+    _counters: dict[Column, _Counters] = field(default_factory=dict)
+    _key_records: dict[EntryKey, tuple[Row, ...]] = field(default_factory=dict)
 
     # --- reading ---------------------------------------------------------------------------
 
@@ -100,12 +138,36 @@ class WriteBatch:
         rows.update(changed or {})
         return [row for _, row in sorted(rows.items()) if row[:3] not in self.deleted]
 
+    def counters(self, column: Column) -> dict[bytes, OwnCounter]:
+        """The newest own counters of a window."""
+        if not self.only_entries:
+            return _Counters(partial(self._counter, *column))
+        if column not in self._counters:
+            self._counters[column] = _Counters(
+                partial(_load_counter, self.loaded, self.load, column)
+            )
+            self._counters[column].update(self.loaded.counters.get(column, {}))
+        return self._counters[column]
+
+    def _counter(self, space: bytes, slot: bytes, member: bytes) -> OwnCounter:
+        return own_counter(self.total((space, member)), self.value((space, member, slot)))
+
+    def key_records(self, buckets: Buckets, key: EntryKey) -> Sequence[Row]:
+        """The records of an idempotency key in these buckets."""
+        if not self.only_entries:
+            return [row for space in buckets for row in self.rows_of((space, *key))]
+        try:
+            stored = self.loaded.keys[buckets][key]
+        except KeyError:
+            stored = self._load_more(ReadSet(keys={buckets: {key}})).keys[buckets][key]
+        if key not in self._key_records:
+            return stored
+        return [*stored, *(row for row in self._key_records[key] if row.space in buckets)]
+
     def records(self, groups: Sequence[SlotGroup]) -> list[tuple[int, IdempotencyRecord]]:
         """The records in these groups of slots, by incarnation."""
         records = []
         for group in groups:
-            if self.loaded.groups.get(group) == () and group not in self.grouped:
-                continue
             for row in self.rows_of(group):
                 record = idempotency_record.unpack(row.value)
                 if record is not None:
@@ -115,14 +177,8 @@ class WriteBatch:
     def _load_more(self, reads: ReadSet) -> WorkingSet:
         """Load what `read_set` did not name."""
         more = self.load(reads)
-        self.know(more)
+        self.loaded.update(more)
         return more
-
-    def know(self, more: WorkingSet) -> None:
-        """Take over what was loaded elsewhere."""
-        self.loaded.cells.update(more.cells)
-        self.loaded.totals.update(more.totals)
-        self.loaded.groups.update(more.groups)
 
     def erased(self, name: bytes) -> bool:
         """Whether a name was erased."""
@@ -153,19 +209,16 @@ class WriteBatch:
             self.deleted.pop(key, None)
         self.rows.pop(key, None)
         self.rows[key] = row
-        if row[2][0] in COUNTER_KINDS:
+        space, member, slot = key
+        if slot[0] in COUNTER_KINDS:
             self.implied.discard(key)
             return
-        if row.slot[0] in _GROUPED:
-            prefix = row.slot[:1] if row.slot[0] != _RECORD else row.slot[:-8]
-            group = (row.space, row.member, prefix)
-            if group in self.grouped:
-                self.grouped[group][row.slot] = row
-            else:
-                self.grouped[group] = {row.slot: row}
-        elif row.space in (MARKS_SPACE, BANS_SPACE, ERASED_SPACE):
-            self.own(row.space).note(row)  # what comes next in the batch looks at it
-        elif row.slot[0] == ASIDE:
+        if slot[0] in _GROUPED:
+            prefix = slot[:1] if slot[0] != _RECORD else slot[:-8]
+            self.grouped.setdefault((space, member, prefix), {})[slot] = row
+        elif space in (MARKS_SPACE, BANS_SPACE, ERASED_SPACE):
+            self.own(space).note(row)  # what comes next in the batch looks at it
+        elif slot[0] == ASIDE:
             self.state = self.state.with_aside(row)
 
     def own(self, space: bytes) -> State:
@@ -207,8 +260,42 @@ class WriteBatch:
         self.records_written += 1
         seq = self.state.seq + self.records_written
         assert seq < self.own_seq
-        self.put(row_of((*key, *value, self.state.inc, seq)))
+        self.put(row_of(key + value + (self.state.inc, seq)))
         self.wrote = True
+
+    def write_key_records(self, records: Mapping[Key, Value]) -> None:
+        """As `write_record`, for the new records of local entries."""
+        rows, by_key = self.rows, self._key_records
+        inc, seq = self.state.inc, self.state.seq + self.records_written
+        for cell, (hlc, at_ms, body) in records.items():
+            space, member, slot = cell
+            seq += 1
+            row = row_of((space, member, slot, hlc, at_ms, body, inc, seq))
+            if self.only_entries:
+                rows[cell], key = row, (member, slot[:-8])
+                by_key[key] = (*by_key[key], row) if key in by_key else (row,)
+            else:
+                self.put(row)
+        assert seq < self.own_seq
+        self.records_written += len(records)
+        self.more_records += len(records)
+        self.wrote = self.wrote or bool(records)
+
+    def write_counters(self, columns: Counters) -> None:
+        """Change own counters."""
+        if not self.only_entries:
+            for key, counter in CounterChanges(columns).cells():
+                self.totals[key[:2]] = total_part(counter)
+                if counter[6] >= CHANGED:
+                    self.write(key, (counter[4], counter[5], b""))
+                if counter[6] == IMPLIED:
+                    self.implied.add(key)
+            return
+        for column, counters in columns.items():
+            if counters:
+                self.counters(column).update(counters)
+                self.changed_counters.setdefault(column, {}).update(counters)
+                self.wrote = True
 
     # --- what is known of agents, windows and names ----------------------------------------
 
@@ -236,7 +323,18 @@ class WriteBatch:
         """Everything that the batch changes, with the state after it."""
         state = self.state
         rows = list(self.rows.values())
+        spaces = {key[0] for key in self.rows}
         lsn = state.lsn + len(rows)
+        new_cells, is_compact = [*map(self.loaded.cells.get, self.rows)].count(None), True
+        for column, counters in self.changed_counters.items():
+            spaces.add(column[0])
+            stored = self.loaded.counters[column]
+            for member, (score, _, _, _, _, _, status) in counters.items():
+                if status >= CHANGED:
+                    lsn += 1
+                    new_cells += stored[member][6] == ABSENT
+                if status < CHANGED or not INT64_MIN <= score <= INT64_MAX:
+                    is_compact = False  # stores expect one log entry per counter, and 64 bits
         # A client's position is this agent's newest commit. Where its write changed nothing, what
         # stands instead may have come from a peer since: that gets into a new commit.
         if self.wrote or (self.accepted and state.numbered_lsn < lsn):
@@ -245,8 +343,9 @@ class WriteBatch:
             state = replace(state, seq=seq, vv=vv, numbered_lsn=lsn)
         cells = self.loaded.cells
         deleted = [row for key in self.deleted if (row := cells.get(key)) is not None]
-        if rows or deleted:
-            policy = [row for row in rows if row[0] in _POLICY_SPACES]
+        if spaces or deleted:
+            has_policy = not _POLICY_SPACES.isdisjoint(spaces)
+            policy = [row for row in rows if row[0] in _POLICY_SPACES] if has_policy else []
             state = replace(
                 state,
                 records=state.records + self.more_records,
@@ -254,5 +353,15 @@ class WriteBatch:
                 catalog=state.catalog.with_rows(policy),
                 ring=state.ring.with_rows(policy),
             )
-        new_cells = [*map(cells.get, self.rows)].count(None)
-        return Outcome(state, rows, self.totals, self.alarms, new_cells, deleted, self.implied)
+        outcome = Outcome(
+            state,
+            rows,
+            self.totals,
+            self.alarms,
+            new_cells,
+            deleted,
+            self.implied,
+            spaces=spaces,
+            counters=CounterChanges(self.changed_counters, state.inc, self.own_seq),
+        )
+        return outcome if is_compact else outcome.expanded()

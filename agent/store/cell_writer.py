@@ -9,7 +9,7 @@ from functools import reduce
 from itertools import chain
 from operator import xor
 
-from agent.crdt.fingerprint import fingerprint
+from agent.crdt.fingerprint import fingerprint_of
 from agent.store.key_index import (
     RECORD,
     common_hashes,
@@ -18,11 +18,11 @@ from agent.store.key_index import (
     read_hashes,
     write_hashes,
 )
-from agent.store.lookup import MARKS, PUT_TOTAL, look_up
+from agent.store.lookup import BLOB, MARKS, PUT_TOTAL, look_up
 from agent.store.memtable import Memtable, SpaceChanges, Version
 from agent.store.runs import Runs, Sums, add_sums, forget_empty, stored_sums
 
-BLOCK = 1_024  # members unpacked, and cells written, at a time
+BLOCK = 256  # members unpacked, and cells written, at a time: few enough to stay in the CPU cache
 # Small flushes extend the newest run up to this size, so that a bucket has few runs to merge.
 OPEN_RUN_RECORDS_MAX = 16_384
 
@@ -66,7 +66,7 @@ class CellWriter:
             kept, gone = [], []
             for total in totals:
                 if isinstance(total.columns, tuple) and total.columns[3] > 1:
-                    kept.append((run, total.member, *total.columns, lsn))
+                    kept.append((run, BLOB + total.member, *total.columns, lsn))
                 elif has_deletions:  # a single counter slot is its own total
                     gone.append((run, total.member))
             self._db.executemany(PUT_TOTAL, kept)
@@ -85,12 +85,13 @@ class CellWriter:
         probes = [
             (run, record.member, record.slot)
             for record, hashed in zip(records, hashes, strict=True)
-            for run in candidates.get(hashed, ())
+            if hashed in candidates
+            for run in candidates[hashed]
         ]
         homes = {probes[at][1:]: probes[at][0] for at, _ in look_up(db, MARKS, probes)}
         by_run, new, new_hashes = defaultdict[int, list[Version]](list), [], []
         for record, hashed in zip(records, hashes, strict=True):
-            if home := homes.get((record.member, record.slot)):
+            if hashed in candidates and (home := homes.get((record.member, record.slot))):
                 by_run[home].append(record)
             elif record.lsn > 0:
                 new.append(record)
@@ -115,10 +116,13 @@ class CellWriter:
                 if cell.lsn < 0:
                     deleted.append((run, member, slot))
                     continue
-                major, minor, inc, seq = cell.major, cell.minor, cell.inc, cell.seq
-                mark = fingerprint((space, member, slot, major, minor, body, inc, seq))
+                major, minor = cell.major, cell.minor
+                mark = fingerprint_of(space, member, slot, major, minor, body)
                 flips ^= mark
-                written.append((run, member, slot, major, minor, body, inc, seq, cell.lsn, mark))
+                written.append((
+                    run, BLOB + member, BLOB + slot, major, minor, BLOB + body if body else BLOB,
+                    cell.inc, cell.seq, cell.lsn, mark,
+                ))  # fmt: skip
             old_marks[:] = [
                 mark if type(mark) is int else 0 for _, (_, mark) in look_up(db, MARKS, deleted)
             ]

@@ -137,7 +137,7 @@ class Committer:
 
     def _reads(self, operation: Operation, key: Key, now_ms: int) -> bool:
         """Whether an operation is known to read a cell."""
-        reads = read_set(self.state, [operation], now_ms)
+        reads = read_set(self.state, [operation], now_ms).expanded()
         return (
             key in reads.cells
             or key[:2] in reads.totals
@@ -167,11 +167,11 @@ class Committer:
                 operations = [counted.write]
             case _:
                 pass
-        first_lsn = self.state.lsn + 1
+        lsn = self.state.lsn
         outcome, answers = self._apply_and_store(operations, now_ms)
-        commit.rows += len(outcome.rows)
-        if outcome.rows:
-            commit.outcomes.append((first_lsn, outcome))
+        commit.rows += outcome.state.lsn - lsn
+        if outcome.state.lsn > lsn:
+            commit.outcomes.append((lsn + 1, outcome))
         commit.alarms.add(outcome.alarms)
         return answers
 

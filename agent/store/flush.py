@@ -58,7 +58,9 @@ class Merged:
         memtable = self.memtables[-1]
         totals = {(space, member): total for space, member, total in changes.totals}
         memtable.drop(changes.dropped)
-        memtable.put(changes.number, changes.lsn, changes.rows, totals, changes.deleted)
+        memtable.put(
+            changes.number, changes.lsn, changes.rows, totals, changes.deleted, (), changes.counters
+        )
         memtable.late.update(changes.late)
         self.lifted.update(changes.lifted)
         self.vv.update(changes.vv)

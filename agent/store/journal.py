@@ -23,12 +23,16 @@ from zlib import crc32
 import msgspec
 
 from agent.crdt.cell import Key, RowParts
+from agent.crdt.own_counter import (
+    NO_COUNTER_CHANGES,
+    CounterChanges,
+)
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.lock import sync_file, sync_folder
 
 MAGIC = b"TALLYJNL"
-VERSION = 2  # adds `Changes.dropped`; version 1 is read as it is
+VERSION = 3  # older versions lack the last fields of `Changes`, and are read as they are
 _HEADER = struct.Struct(">8sBqqq")
 _RECORD = struct.Struct(">III")
 UNUSED = "-unused-"
@@ -65,6 +69,7 @@ class Changes(msgspec.Struct, array_like=True):
     late: spaces of closed windows that changed. lifted: (member, board) of bans that ended.
     vv, seen, fences, cursors: what is new in them; forgotten: cursors that are not kept.
     dropped: spaces that cease to exist, with all their cells and totals.
+    counters: further changes, which follow the rows in the log.
     """
 
     number: int
@@ -81,6 +86,7 @@ class Changes(msgspec.Struct, array_like=True):
     cursors: dict[int, tuple[str, int]] = {}
     forgotten: list[int] = []
     dropped: list[bytes] = []
+    counters: CounterChanges = NO_COUNTER_CHANGES
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -101,6 +101,15 @@ class BucketIndex:
             at += 1
         return runs
 
+    def hits(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        """Those of the keys, as (member, prefix), whose hash is in some run."""
+        for key in keys:
+            hashed = key_hash(key[0], key[1])
+            entries = self._partitions[hashed >> _SHIFT]
+            at = bisect_left(entries, hashed << 32)
+            if at < len(entries) and entries[at] >> 32 == hashed:
+                yield key
+
     def add(self, hashes_by_run: dict[int, array[int]]) -> None:
         """Add the sorted hashes of new or extended runs."""
         for number, old in enumerate(self._partitions):

@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 from itertools import chain
-from typing import Any
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -25,15 +25,21 @@ from agent.errors import DamagedCell
 from agent.limits import INCARNATIONS_MAX, INT64_MAX, INT64_MIN, SLOT_BYTES_MAX
 from agent.store.runs import Runs
 
+TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
+"""A total as stored: see `columns_of`."""
+
 # How many keys one statement looks up: few statements, all cached. What is left over at the end
 # goes in one, too, filled up with keys that do not exist: a statement costs a thread its turn.
 _BLOCKS = (1, 4, 16, 32, 64, 128, 256)
+# `BLOB + data` is a bytearray, which sqlite3 binds at once. For bytes it first searches for an
+# adapter, which costs about a microsecond per value.
+BLOB = bytearray()
 _NOBODYS = (-1, 0, 0, 0)
 _BLOBS = frozenset({"space", "member", "slot", "body"})  # `space` as in the table `spaces`
 _rows_in = msgspec.json.Decoder(list[list[Any]]).decode
 
 
-def _lookup(columns: str, table: str, on: str, *names: str) -> dict[int, str]:
+def _lookup(columns: str, table: str, on: str, *names: str, join: str = "CROSS") -> dict[int, str]:
     """Statements that look up 1, 4, ... keys, whose parts have these names; i is a key's place.
 
     Columns of bytes are to be in hexadecimal digits.
@@ -43,14 +49,14 @@ def _lookup(columns: str, table: str, on: str, *names: str) -> dict[int, str]:
     return {
         n: f"WITH wanted(i, {', '.join(names)}) AS (VALUES {values[n]})"  # noqa: S608 -- constants
         f" SELECT json_group_array(json_array(i, {columns}))"
-        f" FROM wanted CROSS JOIN {table} AS t ON {on}"
+        f" FROM wanted {join} JOIN {table} AS t ON {on}"
         for n in _BLOCKS
     }
 
 
 def _numbers(table: str, *names: str) -> str:
     """Columns of numbers; null where a damaged file has bytes there, which JSON can't hold."""
-    return ", ".join(f"iif(typeof({table}.{n}) = 'blob', NULL, {table}.{n})" for n in names)
+    return ", ".join(f"iif({table}.{n} < x'', {table}.{n}, NULL)" for n in names)  # blobs sort last
 
 
 def _total(table: str) -> str:
@@ -59,39 +65,46 @@ def _total(table: str) -> str:
     return f"CAST({table}.score AS TEXT), {numbers}"
 
 
-_CELL = (
-    f"hex(t.slot), {_numbers('t', 'major', 'minor')}, hex(t.body),"
-    f" {_numbers('t', 'inc', 'seq', 'print')}"
-)
+_VALUE = f"hex(t.slot), {_numbers('t', 'major', 'minor')}, hex(t.body)"
+_CELL = f"{_VALUE}, {_numbers('t', 'inc', 'seq', 'print')}"
 _OF_MEMBER = "t.space = s AND t.member = m"
 
 CELLS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
 MARKS = _lookup(_numbers("t", "print"), "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
 TOTALS = _lookup(_total("t"), "totals", _OF_MEMBER, "s", "m")
-COUNTERS = _lookup(
-    f"{_CELL}, iif(o.space IS NULL, NULL, json_array({_total('o')}))",
-    "cells",
+_WITH_TOTAL = (
     f"{_OF_MEMBER} AND t.slot >= x'{COUNTER_SLOTS_FROM.hex()}'"
     f" AND t.slot < x'{COUNTER_SLOTS_BEFORE.hex()}'"
-    " LEFT JOIN totals AS o ON o.space = s AND o.member = m",
+    " LEFT JOIN totals AS o ON o.space = s AND o.member = m"
+)
+_ITS_TOTAL = f"iif(o.space IS NULL, NULL, json_array({_total('o')}))"
+COUNTERS = _lookup(f"{_CELL}, {_ITS_TOTAL}", "cells", _WITH_TOTAL, "s", "m")
+"""The counter slots of members, each with the member's row in `totals`, if it has one."""
+OWN_COUNTERS = _lookup(
+    f"{_VALUE}, {_numbers('t', 'print')}, {_ITS_TOTAL}",
+    "cells",
+    f"{_WITH_TOTAL} WHERE t.space IS NOT NULL OR o.space IS NOT NULL",
     "s",
     "m",
+    join="LEFT",
 )
-"""The counter slots of members, each with the member's row in `totals`, if it has one."""
+"""The same without stamps. A member that has only a total gets a row with an empty slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
 """Few cells of a member each, from one slot up to before another: see `above`."""
 
 PUT_TOTAL = "REPLACE INTO totals VALUES (?, ?, ?, ?, ?, ?, ?)"
 
 
-def columns_of(total: Total) -> tuple[int | bytes, int, bool, int]:
+def columns_of(total: TotalColumns) -> TotalColumns:
     """A total as journal and tables hold it.
 
     A score beyond 64 bits, which only faulty agents bring about, is stored as its digits: a sum
     stays exact, whatever is in it, and is right again as soon as that is taken out.
     """
-    score = total.score
-    return (score if INT64_MIN <= score <= INT64_MAX else b"%d" % score, *total[1:])
+    score = total[0]
+    if isinstance(score, bytes) or INT64_MIN <= score <= INT64_MAX:
+        return total
+    return (b"%d" % score, *total[1:])
 
 
 def total_in(score: int | bytes | str, reached_ms: int, rose: int, slots: int) -> Total:
@@ -108,7 +121,7 @@ def above(prefix: bytes) -> bytes:
 
 
 def look_up(
-    db: sqlite3.Connection, statements: dict[int, str], keys: Sequence[tuple[int | bytes, ...]]
+    db: sqlite3.Connection, statements: dict[int, str], keys: Sequence[tuple[object, ...]]
 ) -> Iterator[tuple[int, list[Any]]]:
     """(index of the key, row) for each row that these statements find.
 
@@ -128,7 +141,7 @@ def look_up_members(
 ) -> list[tuple[MemberKey, list[Any]]]:
     """(member, row) for each row that TOTALS or COUNTERS find."""
     stored = [member for member in members if runs[member[0]]]
-    keys = [(runs[space][0], name) for space, name in stored]
+    keys = [(runs[space][0], BLOB + name) for space, name in stored]
     return [(stored[at], row) for at, row in look_up(runs.db, statements, keys)]
 
 

@@ -11,7 +11,7 @@ so readers see one state while the writer continues (multi-version concurrency c
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
@@ -19,16 +19,23 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 import msgspec
 
 from agent.crdt.cell import Key, MemberKey, Row, RowParts, SlotGroup, row_of
+from agent.crdt.own_counter import (
+    IMPLIED,
+    NO_COUNTER_CHANGES,
+    STORED,
+    CounterChanges,
+    OwnCounter,
+)
 from agent.crdt.total import Total, total_with
-from agent.limits import INT64_MAX, INT64_MIN
 from agent.store.key_index import RECORD, is_key_prefix, key_prefix
+from agent.store.lookup import TotalColumns, columns_of
 from agent.store.recent import Recent
 
 if TYPE_CHECKING:  # this loads the scoring rules, which flushes and backups do not need
     from agent.replica.state import State
 
-TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
-"""A total as stored: see `columns_of` in lookup.py."""
+Members: TypeAlias = dict[bytes, bytes | dict[bytes, bytes]]
+"""By member, the packed version of its only changed slot, or its versions by slot."""
 
 # Memory overheads in CPython: of a version in the log, of a new member or slot in its dictionary,
 # and of the dictionary of a member with several slots.
@@ -79,6 +86,14 @@ class Version(msgspec.Struct, array_like=True, gc=False):
         score, reached_ms, rose, slots = self.columns
         return total_with((int(score), reached_ms, rose, slots))
 
+    @property
+    def counter(self) -> OwnCounter | None:
+        """The cell with the member's total; None unless this version has both."""
+        if not isinstance(self.columns, tuple) or self.lsn < 0:
+            return None
+        score, reached_ms, rose, slots = self.columns
+        return (int(score), reached_ms, rose, slots, self.major, self.minor, STORED)
+
 
 _pack_into = msgspec.msgpack.Encoder().encode_into
 _unpack = msgspec.msgpack.Decoder(Version).decode
@@ -87,7 +102,6 @@ _unpack = msgspec.msgpack.Decoder(Version).decode
 class SpaceChanges:
     """The newest versions in one space.
 
-    members: the version of a member's only changed slot, or its versions by slot.
     names: the members in order of arrival.
     record_suffixes: what follows the key in the slots of records, normally an incarnation.
     """
@@ -96,7 +110,7 @@ class SpaceChanges:
 
     def __init__(self, index: int) -> None:
         self.index = index
-        self.members: dict[bytes, bytes | dict[bytes, bytes]] = {}
+        self.members: Members = {}
         self.names: list[bytes] = []
         self.record_suffixes: frozenset[bytes] = frozenset()
         self._sorted: dict[int, list[bytes]] = {}
@@ -105,6 +119,19 @@ class SpaceChanges:
         """A member's changed slots."""
         held = self.members.get(member, ())
         return ({_unpack(held).slot} if isinstance(held, bytes) else set(held)) - {_TOTAL}
+
+    def hits(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        """Those of the keys, as (member, prefix), that may have records here."""
+        for key in keys:
+            if (held := self.members.get(key[0])) is None:
+                continue
+            if isinstance(held, bytes):
+                if held.find(key[1]) >= 0:
+                    yield key
+                continue
+            for suffix in self.record_suffixes:
+                if key[1] + suffix in held:
+                    yield key
 
     def sorted_parts(self) -> Iterator[list[bytes]]:
         """All members, as several sorted lists."""
@@ -155,6 +182,7 @@ class Memtable:
         self.size = 0
         self._space_names: list[bytes] = []
         self._unlogged: list[bytes] = []
+        self._buffer = bytearray()
 
     def put(
         self,
@@ -163,13 +191,15 @@ class Memtable:
         rows: Sequence[RowParts],
         totals: Mapping[MemberKey, TotalColumns | None],
         deleted: Collection[Key] = (),
-        implied: Container[Key] = (),
+        implied: Collection[Key] = (),
+        counters: CounterChanges = NO_COUNTER_CHANGES,
     ) -> None:
         """Add the changes of commit `number`; `lsn` precedes that of its first row."""
         if not self.log:
             self.first = lsn + 1
         pending = dict(totals)
         self._add(number, enumerate(rows, lsn + 1), self.log, pending, implied)
+        self._add_counters(number, lsn + len(rows), counters)
         if deleted or pending:
             self.emptied.update([key[0] for key in deleted])
             owners = pending.keys() - {key[:2] for key in deleted}
@@ -183,41 +213,52 @@ class Memtable:
         rows: Iterable[tuple[int, RowParts]],
         log: list[bytes],
         totals: dict[MemberKey, TotalColumns | None],
-        implied: Container[Key],
+        implied: Collection[Key],
     ) -> None:
         """Add one version per row. A member's first row takes its total out of `totals`."""
-        spaces, buffer, size = self.spaces, bytearray(), 0
         for lsn, (space, member, slot, major, minor, body, inc, seq) in rows:
-            changes = spaces.get(space) or self._add_space(space)
-            total = totals.pop((space, member), False)
-            if (
-                isinstance(total, tuple)
-                and type(score := total[0]) is int
-                and not INT64_MIN <= score <= INT64_MAX
-            ):
-                total = (b"%d" % score, *total[1:])
+            changes = self.spaces.get(space) or self._add_space(space)
+            total = totals.pop((space, member), False) if totals else False
             if slot and slot[0] == RECORD:
                 suffix = slot[len(key_prefix(slot)) :]
                 if suffix not in changes.record_suffixes:
                     changes.record_suffixes |= {suffix}
             version = Version(
                 number, lsn, 0, 0, changes.index, member, slot, major, minor, body, inc, seq,
-                (space, member, slot) in implied, total,
+                (space, member, slot) in implied if implied else False,
+                columns_of(total) if isinstance(total, tuple) else total,
             )  # fmt: skip
-            held = changes.members.get(member)
-            slots = None if held is None else self._link(version, held)
-            _pack_into(version, buffer)
-            packed = bytes(buffer)  # `encode` would keep its spare capacity
-            log.append(packed)
-            size += len(packed) + VERSION_BYTES
-            if slots is not None:
-                slots[slot] = packed
-                if total is not False:
-                    slots[_TOTAL] = packed
-            changes.members[member] = slots or packed
-            if held is None:
-                changes.names.append(member)
-                size += NAME_BYTES + len(member)
+            self._enter(changes, version, log)
+
+    def _add_counters(self, number: int, lsn: int, changed: CounterChanges) -> None:
+        columns, inc, seq = changed
+        for (space, slot), counters in columns.items():
+            changes = self.spaces.get(space) or self._add_space(space)
+            for member, (score, reached_ms, rose, slots, up, up_ms, status) in counters.items():
+                lsn += 1
+                version = Version(
+                    number, lsn, 0, 0, changes.index, member, slot, up, up_ms, b"", inc, seq,
+                    status == IMPLIED, (score, reached_ms, rose, slots),
+                )  # fmt: skip
+                self._enter(changes, version, self.log)
+
+    def _enter(self, changes: SpaceChanges, version: Version, log: list[bytes]) -> None:
+        """Pack a version, and make it the newest of its cell."""
+        member = version.member
+        held = changes.members.get(member)
+        slots = None if held is None else self._link(version, held)
+        _pack_into(version, self._buffer)
+        packed = b"" + self._buffer  # `encode` would keep its spare capacity
+        log.append(packed)
+        size = len(packed) + VERSION_BYTES
+        if slots is not None:
+            slots[version.slot] = packed
+            if version.columns is not False:
+                slots[_TOTAL] = packed
+        changes.members[member] = slots or packed
+        if held is None:
+            changes.names.append(member)
+            size += NAME_BYTES + len(member)
         self.size += size
 
     def _add_space(self, space: bytes) -> SpaceChanges:
@@ -256,7 +297,7 @@ class Memtable:
         held = None if changes is None else changes.members.get(member)
         if isinstance(held, dict):
             held = held.get(slot)
-        if held is None or slot not in held:  # a substring test is cheaper than unpacking
+        if held is None or held.find(slot) < 0:  # a substring test is cheaper than unpacking
             return None
         version = _unpack(held)
         if version.slot != slot if slot else version.columns is False:
@@ -299,17 +340,15 @@ class View(NamedTuple):
         """The version with a member's total; None: the tables have it."""
         return self.cell((*member, _TOTAL))
 
-    def sole_version(self, space: bytes, member: bytes) -> Version | None:
-        """The version of both a member's total and one of its cells, in the common case of one."""
-        for memtable in self.memtables:
-            changes = memtable.spaces.get(space)
-            if changes is not None and (held := changes.members.get(member)):
-                if isinstance(held, dict):
-                    break
-                version = _unpack(held)
-                is_visible = version.number <= self.number
-                return version if is_visible and version.columns is not False else None
-        return None
+    def sole_version(self, held: bytes | dict[bytes, bytes]) -> Version | None:
+        """The version of both a member's total and one of its cells, in the common case of one.
+
+        `held` is the member's entry in the newest memtable that has it.
+        """
+        if isinstance(held, dict):
+            return None
+        version = _unpack(held)
+        return version if version.number <= self.number and version.columns is not False else None
 
     def changes_in(self, space: bytes) -> list[SpaceChanges]:
         """The changes of a space in each memtable, including those newer than this view."""
@@ -325,7 +364,7 @@ class View(NamedTuple):
         slots: set[bytes] = set()
         for changes in self.changes_in(space):
             held = changes.members.get(member)
-            if held is None or (isinstance(held, bytes) and prefix not in held):
+            if held is None or (isinstance(held, bytes) and held.find(prefix) < 0):
                 continue
             if is_key_prefix(prefix):  # a member may have very many other keys
                 for suffix in changes.record_suffixes:

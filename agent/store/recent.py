@@ -10,6 +10,11 @@ from collections.abc import Mapping, Sequence, Set
 from typing import TYPE_CHECKING, NamedTuple
 
 from agent.crdt.cell import Key, MemberKey, Row
+from agent.crdt.own_counter import (
+    IMPLIED,
+    NO_COUNTER_CHANGES,
+    CounterChanges,
+)
 from agent.crdt.total import Total
 
 if TYPE_CHECKING:  # these load the scoring rules, which flushes and backups do not need
@@ -21,18 +26,19 @@ BATCHES_MAX = 512  # bounds the copy that each commit makes
 
 
 class Batch(NamedTuple):
-    """The durable changes of one commit; `rows[i]` has the lsn `start + 1 + i`."""
+    """The durable changes of one commit; rows and then counters have the lsns above `start`."""
 
     start: int
     rows: Sequence[Row]
     totals: Mapping[MemberKey, Total | None]
     implied: Set[Key]
     standings: Mapping[Row, Standing | None] = {}
+    counters: CounterChanges = NO_COUNTER_CHANGES
 
     @property
     def end(self) -> int:
-        """The lsn of the last row."""
-        return self.start + len(self.rows)
+        """The lsn of the last change."""
+        return self.start + len(self.rows) + sum(map(len, self.counters.columns.values()))
 
 
 class Recent(NamedTuple):
@@ -47,9 +53,16 @@ class Recent(NamedTuple):
         """
         if outcome.deleted:
             return Recent()
-        if not outcome.rows:
+        if outcome.state.lsn == before.lsn:
             return self
-        newest = Batch(before.lsn, outcome.rows, outcome.totals, outcome.implied, outcome.standings)
+        newest = Batch(
+            before.lsn,
+            outcome.rows,
+            outcome.totals,
+            outcome.implied,
+            outcome.standings,
+            outcome.counters,
+        )
         batches = (*self.batches, newest)
         first = max(0, len(batches) - BATCHES_MAX)
         while first < len(batches) and outcome.state.lsn - batches[first].start > ROWS_MAX:
@@ -57,14 +70,17 @@ class Recent(NamedTuple):
         return Recent(batches[first:])
 
     def since(self, lsn: int) -> list[Batch] | None:
-        """Return all changes above `lsn`, or None if the tail does not reach back that far."""
+        """Return the batches with changes above `lsn`, or None if the tail is too short for that.
+
+        The first batch may begin below `lsn`.
+        """
         if not self.batches or lsn < self.batches[0].start:
             return None
         batches = []
         for batch in reversed(self.batches):
             if batch.start < lsn:
                 if lsn < batch.end:
-                    batches.append(batch._replace(start=lsn, rows=batch.rows[lsn - batch.start :]))
+                    batches.append(batch)
                 break
             batches.append(batch)
         return batches[::-1]
@@ -79,9 +95,14 @@ class Recent(NamedTuple):
             return None
         newer: set[Key] = set()
         rows: list[Row | None] = []
-        for _, changed, _, implied, _ in reversed(batches):
+        for _, changed, _, implied, _, counters in reversed(batches):
+            for key, counter in reversed([*counters.cells()]):
+                omitted = counter[6] == IMPLIED or key in newer
+                rows.append(None if omitted else counters.row(key, counter))
+                newer.add(key)
             for row in reversed(changed):
                 key = row[:3]
                 rows.append(None if key in implied or key in newer else row)
                 newer.add(key)
-        return list(enumerate(rows[: -limit - 1 : -1], lsn + 1))
+        skipped = lsn - batches[0].start if batches else 0
+        return list(enumerate(rows[::-1][skipped : skipped + limit], lsn + 1))

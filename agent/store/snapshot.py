@@ -298,6 +298,10 @@ class SqliteSnapshot(Tables):
             left -= 1
         return members
 
+    def unflushed_members(self, space: bytes) -> int:
+        """An upper bound on how many members of a space are newer than the tables."""
+        return sum(len(changes.names) for changes in self._view.changes_in(space))
+
     def count_members(self, space: bytes, limit: int) -> int:
         """How many members a space has, counted up to `limit`."""
         number = self._runs.first(space)

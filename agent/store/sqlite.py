@@ -63,9 +63,9 @@ Done = TypeVar("Done")
 
 # A memtable of this size is flushed. A flush rewrites most pages of a large board, so disk writes
 # per result fall as this grows.
-MEMTABLE_BYTES_MAX = 136 * 2**20
+MEMTABLE_BYTES_MAX = 124 * 2**20
 # The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
-MEMTABLES_MAX = 1.65
+MEMTABLES_MAX = 2
 LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of `cells`
 # Up to this size the thread flushes by itself; a larger one would hold up the event loop, with
 # which it shares the interpreter lock.
@@ -214,7 +214,13 @@ class SqliteStore:
                     )
             memtable, size = self._memtable, self._memtable.size
             memtable.put(
-                changes.number, before.lsn, outcome.rows, outcome.totals, deleted, outcome.implied
+                changes.number,
+                before.lsn,
+                outcome.rows,
+                outcome.totals,
+                deleted,
+                outcome.implied,
+                outcome.counters,
             )
             memtable.late.update(outcome.late)
             with self._viewing:
@@ -688,6 +694,7 @@ def _changes(
         deleted,
         [*outcome.late],
         [*state.bans.lifted(before.bans, outcome.rows)],
+        counters=outcome.counters,
     )
     if state.vv is not before.vv:
         changes.vv = _news(before.vv, state.vv)

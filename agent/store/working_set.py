@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
+from binascii import unhexlify
 from collections.abc import Sequence
+from itertools import repeat
 from typing import Any
 
-from agent.boards.rules.base import ReadSet
-from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
+from agent.boards.rules.base import Buckets, EntryKey, ReadSet
+from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, row_of
+from agent.crdt.fingerprint import fingerprint_of
+from agent.crdt.own_counter import (
+    NO_COUNTER,
+    STORED,
+    Column,
+    OwnCounter,
+)
 from agent.crdt.slot import COUNTER_KINDS
 from agent.crdt.total import Total, contribution
 from agent.errors import DamagedCell
 from agent.replica.state import WorkingSet
 from agent.store.key_index import RECORD, KeyIndex, is_key_prefix, key_hash, key_prefix
 from agent.store.lookup import (
+    BLOB,
     CELLS,
     COUNTERS,
     GROUPS,
+    OWN_COUNTERS,
     TOTALS,
     above,
     cell_in,
@@ -23,7 +34,7 @@ from agent.store.lookup import (
     look_up_members,
     total_in,
 )
-from agent.store.memtable import View
+from agent.store.memtable import Members, View
 from agent.store.runs import Runs
 
 
@@ -41,109 +52,184 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     loaded = WorkingSet(
         dict.fromkeys(reads.cells), dict.fromkeys(reads.totals), dict.fromkeys(reads.groups, ())
     )
-    changed = _changed_members(view, reads)
-    newer: dict[Key, Row | None] = {}
-    stored_members = _load_changed(view, changed, loaded, newer)
-    _load_totals(runs, stored_members, loaded)
-    has_counters = set(stored_members)
-    stored_cells = [
-        key
-        for key, row in loaded.cells.items()
-        if row is None
-        and key not in newer
-        and not (key[2][0] in COUNTER_KINDS and key[:2] in has_counters)
-    ]
-    _load_cells(runs, index, stored_cells, loaded)
-    grouped = _stored_groups(runs, index, reads)
-    for group in reads.groups:
-        if group[1] in changed[group[0]]:
-            for version in view.versions_of(group):
-                grouped.setdefault(group, {})[(*group[:2], version.slot)] = version.row(group[0])
-    for group, rows in grouped.items():
-        loaded.cells.update(rows)
-        loaded.groups[group] = tuple(sorted(row for row in rows.values() if row is not None))
-    loaded.cells.update(newer)
+    sources = _Sources(view, runs)
+    rest = ReadSet(
+        counters=_load_counters(sources, reads, loaded),
+        keys=_load_new_keys(sources, index, reads, loaded),
+    )
+    complete = _load_totals(sources, loaded) if reads.totals else []
+    if not all(loaded.cells.values()):
+        _load_cells(sources, index, complete, loaded)
+    if reads.groups:
+        _load_groups(sources, index, loaded)
+    if rest.counters or rest.keys:
+        loaded.derive(rest, load(view, runs, index, rest.expanded()))
     return loaded
 
 
-def _changed_members(view: View, reads: ReadSet) -> dict[bytes, set[bytes]]:
-    """By space, the members that a memtable may know. This rules out most reads in bulk."""
-    by_space: dict[bytes, list[bytes]] = {}
-    for keys in (reads.cells, reads.totals, reads.groups):
-        for key in keys:
-            try:
-                by_space[key[0]].append(key[1])
-            except KeyError:
-                by_space[key[0]] = [key[1]]
-    changed = {space: set[bytes]() for space in by_space}
-    for space, members in by_space.items():
-        for changes in view.changes_in(space):
-            changed[space].update(filter(changes.members.__contains__, members))
-    return changed
+class _Sources(dict[bytes, tuple[int | None, list[Members]]]):
+    """By space, its first run and its changed members in each memtable, newest first."""
+
+    def __init__(self, view: View, runs: Runs) -> None:
+        super().__init__()
+        self.view = view
+        self.runs = runs
+
+    def __missing__(self, space: bytes) -> tuple[int | None, list[Members]]:
+        layers = [changes.members for changes in self.view.changes_in(space)]
+        source = self[space] = (self.runs.first(space), layers)
+        return source
 
 
-def _load_changed(
-    view: View, changed: dict[bytes, set[bytes]], loaded: WorkingSet, newer: dict[Key, Row | None]
-) -> list[MemberKey]:
-    """Read totals into `loaded` and cells into `newer` from memory; returns the missing totals."""
-    cells, totals, missing = loaded.cells, loaded.totals, []
+def _load_counters(
+    sources: _Sources, reads: ReadSet, loaded: WorkingSet
+) -> dict[Column, set[bytes]]:
+    """Read the counters that are in one version or only in the tables; returns the others."""
+    rest: dict[Column, set[bytes]] = {}
+    names: list[bytes] = []
+    targets: list[tuple[bytes, bytes, str, dict[bytes, OwnCounter]]] = []
+    probes: list[tuple[int, bytearray]] = []
+    for column, members in reads.counters.items():
+        space, own = column
+        run, layers = sources[space]
+        counters = loaded.counters[column] = dict.fromkeys(members, NO_COUNTER)
+        stored = set(members)
+        for layer in layers:
+            for member in layer.keys() & stored:
+                stored.remove(member)
+                version = sources.view.sole_version(layer[member])
+                if version and version.slot == own and (counter := version.counter):
+                    counters[member] = counter
+                else:
+                    rest.setdefault(column, set()).add(member)
+        if run is not None:
+            names += stored
+            targets += repeat((space, own, own.hex().upper(), counters), len(stored))
+            probes += [(run, BLOB + member) for member in stored]
+    for at, (_, digits, major, minor, body, mark, total) in look_up(
+        sources.runs.db, OWN_COUNTERS, probes
+    ):
+        member, (space, own, own_digits, counters) = names[at], targets[at]
+        if digits:
+            slot = own if digits == own_digits else unhexlify(digits)
+            _check(space, member, slot, major, minor, body, mark)
+            if slot is own:
+                counters[member] = (major, minor, major > 0, 1, major, minor, STORED)
+            elif total is None:  # then the member has no other cell that is tallied
+                counters[member] = (
+                    contribution(slot[0], (major, minor, b""))[:] + counters[member][4:]
+                )
+        if total is not None:
+            counters[member] = _total_of((space, member), total)[:] + counters[member][4:]
+    return rest
+
+
+def _load_new_keys(
+    sources: _Sources, index: KeyIndex | None, reads: ReadSet, loaded: WorkingSet
+) -> dict[Buckets, set[EntryKey]]:
+    """Enter all keys as new; returns those that may have records after all."""
+    rest = {}
+    for buckets, keys in reads.keys.items():
+        loaded.keys[buckets], hits = dict.fromkeys(keys, ()), set[EntryKey]()
+        for space in buckets if keys else ():
+            if index is None:
+                hits |= keys
+            elif bucket := index.get(space):
+                hits.update(bucket.hits(keys))
+            for changes in sources.view.changes_in(space):
+                hits.update(changes.hits(keys))
+        if hits:
+            rest[buckets] = hits
+    return rest
+
+
+def _load_totals(sources: _Sources, loaded: WorkingSet) -> list[MemberKey]:
+    """Read totals, and the wanted cells that are stored with them.
+
+    Returns the members whose counter slots were all read from the tables.
+    """
+    view, cells, totals = sources.view, loaded.cells, loaded.totals
+    stored: list[MemberKey] = []
+    probes: list[tuple[int, bytearray]] = []
+    outdated: set[MemberKey] = set()  # the tables have their total, but perhaps not their cells
     for owner in totals:
         space, member = owner
-        if member not in changed[space]:
-            missing.append(owner)
-        elif version := view.sole_version(space, member):
-            totals[owner] = version.total
-            if (key := (space, member, version.slot)) in cells:
-                newer[key] = version.row(space)
-        elif version := view.total(owner):
-            totals[owner] = version.total
+        run, layers = sources[space]
+        for members in layers:
+            if member in members:
+                if version := view.sole_version(members[member]):
+                    if (key := (space, member, version.slot)) in cells:
+                        cells[key] = version.row(space)
+                elif not (version := view.total(owner)):
+                    outdated.add(owner)
+                    break
+                totals[owner], run = version.total, None
+                break
+        if run is not None:
+            stored.append(owner)
+            probes.append((run, BLOB + member))
+    for at, columns in look_up(sources.runs.db, COUNTERS, probes):
+        _, slot, major, minor, body, inc, seq, mark, total = columns
+        space, member = owner = stored[at]
+        key = (space, member, slot := unhexlify(slot))
+        _check(space, member, slot, major, minor, body, mark)
+        body = unhexlify(body)
+        if total is None:  # then the member has no other cell that is tallied
+            totals[owner] = contribution(slot[0], (major, minor, body))
         else:
-            missing.append(owner)
-    for key in cells:
-        if key[1] in changed[key[0]] and key not in newer and (version := view.cell(key)):
-            newer[key] = version.row(key[0])
-    return missing
-
-
-def _load_totals(runs: Runs, members: Sequence[MemberKey], loaded: WorkingSet) -> None:
-    """Read totals from the tables, and with them the wanted counter slots of their members."""
-    cells, totals = loaded.cells, loaded.totals
-    for member, columns in look_up_members(runs, COUNTERS, members):
-        row = cell_in(member, columns)
-        if columns[8] is None:  # then the member has no other cell that is tallied
-            totals[member] = contribution(row[2][0], row[3:6])
-        else:
-            totals[member] = _total_of(member, columns[8])
-        if (key := row[:3]) in cells:
-            cells[key] = row
-    others = [member for member in members if totals[member] is None]
-    for member, columns in look_up_members(runs, TOTALS, others):
-        totals[member] = _total_of(member, columns[1:])
+            totals[owner] = _total_of(owner, total)
+        if key in cells and not (outdated and owner in outdated):
+            cells[key] = row_of((space, member, slot, major, minor, body, inc, seq))
+    if not all(totals.values()):
+        others = [owner for owner in stored if totals[owner] is None]
+        for owner, columns in look_up_members(sources.runs, TOTALS, others):
+            totals[owner] = _total_of(owner, columns[1:])
+    return [owner for owner in stored if owner not in outdated] if outdated else stored
 
 
 def _load_cells(
-    runs: Runs, index: KeyIndex | None, keys: Sequence[Key], loaded: WorkingSet
+    sources: _Sources, index: KeyIndex | None, complete: list[MemberKey], loaded: WorkingSet
 ) -> None:
+    """Read the cells that did not come with a total."""
+    view, runs, cells, has_counters = sources.view, sources.runs, loaded.cells, set(complete)
     wanted, probes = [], []
-    for key in keys:
+    for key, row in cells.items():
+        if row is not None:
+            continue
         space, member, slot = key
-        prefix = key_prefix(slot) if slot[0] == RECORD else slot
-        for run in _candidates(runs, index, space, member, prefix):
-            wanted.append(key)
-            probes.append((run, member, slot))
+        if slot[0] in COUNTER_KINDS and (space, member) in has_counters:
+            continue
+        first_run, layers = sources[space]
+        for members in layers:
+            if member in members and (version := view.cell(key)):
+                cells[key] = version.row(space)
+                break
+        else:
+            if slot[0] == RECORD:
+                for run in _candidates(runs, index, space, member, key_prefix(slot)):
+                    wanted.append(key)
+                    probes.append((run, BLOB + member, BLOB + slot))
+            elif first_run is not None:
+                wanted.append(key)
+                probes.append((first_run, BLOB + member, BLOB + slot))
     for at, columns in look_up(runs.db, CELLS, probes):
-        loaded.cells[wanted[at]] = cell_in(wanted[at][:2], columns)
+        cells[wanted[at]] = cell_in(wanted[at][:2], columns)
 
 
-def _stored_groups(
-    runs: Runs, index: KeyIndex | None, reads: ReadSet
-) -> dict[SlotGroup, dict[Key, Row | None]]:
-    wanted = [
-        (group, run)
-        for group in reads.groups
-        if runs[group[0]]
-        for run in _candidates(runs, index, *group)
-    ]
+def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) -> None:
+    runs = sources.runs
+    wanted: list[tuple[SlotGroup, int]] = []
+    changed: list[SlotGroup] = []
+    for group in loaded.groups:
+        space, member, prefix = group
+        first_run, layers = sources[space]
+        if first_run is not None:
+            for run in _candidates(runs, index, space, member, prefix):
+                wanted.append((group, run))  # noqa: PERF401 -- there is rarely one
+        for members in layers:
+            if member in members:
+                changed.append(group)
+                break
     wanted.sort()  # neighbours share pages
     probes = [(run, member, prefix, above(prefix)) for (_, member, prefix), run in wanted]
     grouped: dict[SlotGroup, dict[Key, Row | None]] = {}
@@ -151,7 +237,12 @@ def _stored_groups(
         group = wanted[at][0]
         row = cell_in(group[:2], columns)
         grouped.setdefault(group, {})[row[:3]] = row
-    return grouped
+    for group in changed:
+        for version in sources.view.versions_of(group):
+            grouped.setdefault(group, {})[(*group[:2], version.slot)] = version.row(group[0])
+    for group, rows in grouped.items():
+        loaded.cells.update(rows)
+        loaded.groups[group] = tuple(sorted(row for row in rows.values() if row is not None))
 
 
 def _candidates(
@@ -163,6 +254,19 @@ def _candidates(
     bucket = index.get(space)
     hits = bucket.runs_of(key_hash(member, prefix)) if bucket else ()
     return [run for run in hits if run in runs[space]] if hits else ()
+
+
+def _check(
+    space: bytes, member: bytes, slot: bytes, major: object, minor: object, body: str, mark: object
+) -> None:
+    """Raise DamagedCell unless a cell's columns, as looked up, match its fingerprint."""
+    data = unhexlify(body) if body else b""
+    if not (
+        type(major) is int
+        and type(minor) is int
+        and fingerprint_of(space, member, slot, major, minor, data) == mark
+    ):
+        raise DamagedCell((space, member, slot))
 
 
 def _total_of(member: MemberKey, columns: Sequence[Any]) -> Total:

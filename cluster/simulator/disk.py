@@ -183,6 +183,7 @@ class Disk(MemoryStore):
             raise sqlite3.OperationalError("database or disk is full")
         if fails == "fails":
             raise StoreError("the disk fails")
+        outcome = outcome.expanded()
         old = {row.key: self.value(row.key) for row in outcome.rows}
         now = outcome.state
         # Records have numbers of their own, below that of the commit.

@@ -135,6 +135,12 @@ class MemoryStore:
 
     def load(self, reads: ReadSet) -> WorkingSet:
         """Read cells, totals and groups; None for those never written."""
+        loaded, bulk = self._load(reads), ReadSet(counters=reads.counters, keys=reads.keys)
+        if bulk.counters or bulk.keys:
+            loaded.derive(bulk, self._load(bulk.expanded()))
+        return loaded
+
+    def _load(self, reads: ReadSet) -> WorkingSet:
         totals = {key: self._totals.get(key) for key in reads.totals}
         # A total that was flushed may be the value of a counter slot, and so is looked up there.
         flushed = totals.keys() - self._changed_totals
@@ -167,7 +173,8 @@ class MemoryStore:
 
     def commit(self, before: State, outcome: Outcome) -> None:
         """Make an outcome durable."""
-        assert before.lsn == self._state.lsn
+        outcome = outcome.expanded()
+        assert before.lsn == self._state.lsn == outcome.state.lsn - len(outcome.rows)
         assert outcome.new_cells == sum(row[:3] not in self._rows for row in outcome.rows)
         written = {row[:3] for row in outcome.rows}
         for key in [row[:3] for row in outcome.deleted if row[:3] not in written]:

@@ -14,15 +14,15 @@ from random import Random
 from unittest import mock
 
 from agent.boards.rules import sum as sums
-from agent.boards.rules.base import Effect
-from agent.boards.windows.record_buckets import record_groups
+from agent.boards.windows.record_buckets import spaces_near
 from agent.boards.windows.retention_marks import RetentionMarks
+from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import counter, flag, idempotency_record
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, key_in, slot_of_key, slot_of_replica
 from agent.crdt.space import decode_space
 from agent.errors import Indefinite
-from agent.replica import entries, exchange, join
+from agent.replica import exchange, join
 from agent.replica.entries import Write
 from agent.replica.exchange import NO_BOOT, Boot, Chunk, Cursor, Reply, Request, Sender
 from agent.replica.membership import Confirmation, Retirement
@@ -275,7 +275,7 @@ def patched(omit: frozenset[str]) -> Iterator[None]:
         "U": [(sums, "slot_of_replica", _slot_of_agent)],
         "H": [(join.Join, "join", _joining_registers(join.Join.join))],
         "V": [(join, "counters_of", _no_counters)],
-        "O": [(entries, "take_effect", _slots_first)],
+        "O": [(WriteBatch, "outcome", _slots_first(WriteBatch.outcome))],
         "W": [(join.Join, "_compensate", _compensate)],
         "X": [(idempotency_record, "excess", _excess_as_a_whole(idempotency_record.excess))],
         "J": [(RetentionMarks, "of", _closed_is_acknowledged(RetentionMarks.of))],
@@ -294,16 +294,16 @@ def _no_counters(row: Row) -> list[Row]:  # noqa: ARG001 -- see agent/replica/jo
     return []
 
 
-def _slots_first(batch: WriteBatch, effect: Effect) -> None:
-    """Rule O left out: a batch's records stand in the log behind its slots."""
-    for key, value in effect.values.items():
-        batch.write(key, value)
-    for key, record in effect.records:
-        batch.write_record(key, idempotency_record.pack(record))
-        batch.more_records += 1
-    batch.totals.update(effect.totals)
-    if effect.hlc != batch.state.hlc:
-        batch.state = replace(batch.state, hlc=effect.hlc)
+def _slots_first(outcome_of: Callable[[WriteBatch], Outcome]) -> Callable[[WriteBatch], Outcome]:
+    """Rule O left out: the records of local entries are logged after their slots."""
+
+    def reordered(batch: WriteBatch) -> Outcome:
+        outcome = outcome_of(batch).expanded()
+        if batch.changed_counters:
+            outcome.rows.sort(key=lambda row: row.slot[0] == Kind.RECORD)
+        return outcome
+
+    return reordered
 
 
 def _compensate(joining: join.Join, row: Row) -> None:
@@ -313,8 +313,9 @@ def _compensate(joining: join.Join, row: Row) -> None:
     if space is None or record is None:
         return
     key, inc = key_in(row.slot)
-    groups = record_groups(space.board, row.member, key, record.at_ms, space.generation)
-    others = [other for other in batch.records(groups) if other != (inc, record)]
+    buckets = spaces_near(space.board, record.at_ms // RECORD_BUCKET_MS, space.generation)
+    records = batch.records([(bucket, row.member, row.slot[:-8]) for bucket in buckets])
+    others = [other for other in records if other != (inc, record)]
     for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
         done = (place, row.member, b"w" + slot_of_key(Kind.COMPENSATION, key, loser))
         if (

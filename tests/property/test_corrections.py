@@ -29,7 +29,9 @@ def score(agent, window="all"):
 def projected(agent):
     """The score that the agent's commits hand to Redis."""
     for outcome in reversed(agent.store.outcomes):
-        batch = Batch(0, outcome.rows, outcome.totals, outcome.implied, outcome.standings)
+        batch = Batch(
+            0, outcome.rows, outcome.totals, outcome.implied, outcome.standings, outcome.counters
+        )
         for member in changes_in([batch], 0, {}, outcome.state.catalog).members:
             return member.composite and member.score
     return None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -17,7 +16,13 @@ from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
-from agent.crdt.idempotency_record import IdempotencyRecord, pack, unpack
+from agent.crdt.own_counter import (
+    CHANGED,
+    CounterChanges,
+    own_counter,
+    slot_part,
+    total_part,
+)
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
 from agent.crdt.space import BOARDS_SPACE
 from agent.crdt.total import Total, contribution, total_of
@@ -79,12 +84,19 @@ class Cells:
     def rows_of(self, group: SlotGroup) -> list[Row]:
         raise AssertionError(f"no rule reads a whole group to count an entry: {group}")
 
-    def records(self, groups: Sequence[SlotGroup]) -> list[tuple[int, IdempotencyRecord]]:
-        assert self.loaded.groups >= set(groups)
+    def counters(self, column):
+        space, slot = column
+        return {
+            name: own_counter(self.totals.get((space, name)), self.values.get((space, name, slot)))
+            for name in self.loaded.counters[column]
+        }
+
+    def key_records(self, buckets, key):
+        assert key in self.loaded.keys[buckets]
         return [
-            (int.from_bytes(key[2][-8:]), told)
-            for key, value in self.values.items()
-            if (*key[:2], key[2][:-8]) in groups and (told := unpack(value)) is not None
+            Row(*cell, *value, INC, 1)
+            for cell, value in self.values.items()
+            if cell[0] in buckets and (cell[1], cell[2][:-8]) == key
         ]
 
     def erased(self, name: bytes) -> bool:
@@ -106,8 +118,12 @@ class Cells:
         rule = board.definition.scoring
         self.loaded = rule.reads(board, entries, writer)
         effect = count_group(rule, board, group, self, writer, self.hlc)
-        self.values |= {key: pack(told) for key, told in effect.records} | effect.values
+        self.values |= effect.records | effect.values
         self.totals |= effect.totals
+        for key, counter in CounterChanges(effect.counters).cells():
+            self.totals[key[:2]] = total_part(counter)
+            if counter[6] >= CHANGED:
+                self.values[key] = slot_part(counter)
         self.hlc = effect.hlc
         return effect
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from agent.crdt.own_counter import IMPLIED, CounterChanges
 from agent.replica.exchange import Boot
 from agent.store import journal as journal_module
 from agent.store.journal import Changes, Journal, Numbers, Segment, opened, segments
@@ -31,6 +32,8 @@ CHANGES = Changes(
 
 
 BY_VERSION = {1: CHANGES, 2: replace(CHANGES, dropped=[b"expired"])}
+COUNTERS = {(b"space", b"+\0\0\0\0\0\0\0\5"): {b"cy": (12, 2_000, True, 2, 7, 1_000, IMPLIED)}}
+BY_VERSION[3] = replace(BY_VERSION[2], counters=CounterChanges(COUNTERS, 5, 9))
 
 
 def frozen(version):
@@ -40,8 +43,8 @@ def frozen(version):
 def test_golden_bytes(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "t.db", Boot(3, 99))
     journal.begin(7)
-    journal.append(BY_VERSION[2])
-    assert journal.segment.path.read_bytes().hex() == frozen(2)
+    journal.append(BY_VERSION[3])
+    assert journal.segment.path.read_bytes().hex() == frozen(3)
 
 
 @pytest.mark.parametrize("version", BY_VERSION)

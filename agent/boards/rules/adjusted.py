@@ -16,6 +16,9 @@ from __future__ import annotations
 from agent.boards.rules.base import Counting, Part, Standing
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
 from agent.crdt.cell import Row
+from agent.crdt.own_counter import (
+    total_part,
+)
 from agent.crdt.total import NEVER_MS, REMOVED_FLAG, with_adjustment
 
 
@@ -36,8 +39,11 @@ def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
     return [Part(kind, row.inc, amount, at_ms, key or None, adjustment.reason or None)]
 
 
-def restore_removed(counting: Counting) -> None:
-    """Show removed members of a `sum` board again once an entry has counted, even at score 0."""
+def restore_removed(counting: Counting, slot: bytes) -> None:
+    """Show removed members of a `sum` board again once an entry has counted, even at score 0.
+
+    `slot` is the writer's `+` slot.
+    """
     effect = counting.effect
     routed = counting.writer.routed(counting.board, counting.group.entries)
     for place, (_, member, routes) in enumerate(routed):
@@ -45,12 +51,14 @@ def restore_removed(counting: Counting) -> None:
         if not effect.scores[place] or (note is not None and note.counted_ms is not None):
             continue
         for route in routes.open:
-            owner = (route.space, member)
-            total = counting.total(owner)
-            if total is None or total.slots < REMOVED_FLAG:
+            column = (route.space, slot)
+            counter = effect.counters[column].get(member) or counting.cells.counters(column)[member]
+            if counter[3] < REMOVED_FLAG:
                 continue
+            owner = (route.space, member)
             old = counting.value((*owner, ADJUSTMENT_SLOT))
             if removal := adjustment_in(old):
                 new = removal._replace(action=Action.RETURNED).pack()
                 effect.values[*owner, ADJUSTMENT_SLOT] = new
-                effect.totals[owner] = with_adjustment(total, old, new, tuple)
+                total = with_adjustment(total_part(counter), old, new, tuple)
+                effect.counters[column][member] = total[:] + counter[4:]

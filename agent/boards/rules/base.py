@@ -8,7 +8,7 @@ application).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, NoReturn, Protocol, TypeAlias
@@ -18,7 +18,11 @@ from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
 from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
-from agent.crdt.idempotency_record import IdempotencyRecord
+from agent.crdt.own_counter import (
+    Column,
+    Counters,
+    OwnCounter,
+)
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
 from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, total_of
 from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
@@ -39,6 +43,12 @@ NOT_NEGATIVE = (0, 2**28 - 1)
 
 Slots: TypeAlias = Sequence[tuple[bytes, Value]]
 """Cells of one member, as (slot, value)."""
+
+Buckets: TypeAlias = tuple[bytes, ...]
+"""The spaces that may hold records of a key: that of the entry's time, then its neighbours."""
+
+EntryKey: TypeAlias = tuple[bytes, bytes]
+"""An idempotency key, as (member, prefix of its records' slots)."""
 
 
 class Settings(NamedTuple):
@@ -95,8 +105,11 @@ class Cells(Protocol):
     def total(self, key: MemberKey) -> Total | None:
         """The total of a member; None where it has none."""
 
-    def records(self, groups: Sequence[SlotGroup]) -> list[tuple[int, IdempotencyRecord]]:
-        """The records in these groups of slots, by incarnation."""
+    def counters(self, column: Column) -> Mapping[bytes, OwnCounter]:
+        """The writer's counters in one window, by member."""
+
+    def key_records(self, buckets: Buckets, key: EntryKey) -> Sequence[Row]:
+        """The records of an idempotency key in these buckets."""
 
     def rows_of(self, group: SlotGroup) -> Sequence[Row]:
         """The rows of a group of slots."""
@@ -156,8 +169,9 @@ class Effect:
     """The changes that a group of entries makes to its board.
 
     hlc: the hybrid clock afterwards.
-    records: new records, each with what it says; they come before the values, in this order.
+    records: the cells of new records; they come before the values, in this order.
     values, totals: new values of cells, and new totals.
+    counters: changed counters of `sum` and `mean` boards, whose totals are not in `totals`.
     implied: the cells whose values follow from these records.
     scores: by window, the member's score after each entry; of no meaning for a refused one.
     notes: by place in the group, what else is to be said of an entry.
@@ -165,9 +179,10 @@ class Effect:
     """
 
     hlc: int
-    records: list[tuple[Key, IdempotencyRecord]] = field(default_factory=list)
+    records: dict[Key, Value] = field(default_factory=dict)
     values: dict[Key, Value] = field(default_factory=dict)
     totals: dict[MemberKey, Total] = field(default_factory=dict)
+    counters: Counters = field(default_factory=dict)
     implied: set[Key] = field(default_factory=set)
     scores: list[dict[str, int]] = field(default_factory=list)
     notes: dict[int, Note] = field(default_factory=dict)
@@ -180,6 +195,7 @@ class ReadSet:
 
     keyed: how many records the batch may write at the most.
     incs: all incarnations of which it may meet cells.
+    counters, keys: the own counters and idempotency keys of local entries, which are read in bulk.
     """
 
     cells: set[Key] = field(default_factory=set)
@@ -187,6 +203,8 @@ class ReadSet:
     groups: set[SlotGroup] = field(default_factory=set)
     keyed: int = 0
     incs: set[int] = field(default_factory=set)
+    counters: dict[Column, set[bytes]] = field(default_factory=dict)
+    keys: dict[Buckets, set[EntryKey]] = field(default_factory=dict)
 
     def add(self, other: ReadSet) -> None:
         """Read what another set reads as well."""
@@ -194,6 +212,28 @@ class ReadSet:
         self.totals |= other.totals
         self.groups |= other.groups
         self.keyed += other.keyed
+        for column, members in other.counters.items():
+            self.counters.setdefault(column, set()).update(members)
+        for buckets, keys in other.keys.items():
+            self.keys.setdefault(buckets, set()).update(keys)
+
+    def expanded(self) -> ReadSet:
+        """The same reads as cells, totals and groups only."""
+        if not self.counters and not self.keys:
+            return self
+        slots = {
+            (space, member, slot)
+            for (space, slot), members in self.counters.items()
+            for member in members
+        }
+        groups = {
+            (space, *key)
+            for buckets, keys in self.keys.items()
+            for key in keys
+            for space in buckets
+        }
+        totals = self.totals | {key[:2] for key in slots}
+        return ReadSet(self.cells | slots, totals, self.groups | groups)
 
 
 class Counting:

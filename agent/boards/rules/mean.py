@@ -21,9 +21,7 @@ from agent.boards.rules.base import (
     refuse_range,
 )
 from agent.boards.rules.sum import KeptSum, Sum, SumCounting
-from agent.boards.windows.routing import Route
 from agent.crdt.cell import Row
-from agent.crdt.idempotency_record import Effect
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.entry import Entry
@@ -154,6 +152,7 @@ class MeanCounting(SumCounting):
     def __init__(self, rule: Sum, counting: Counting) -> None:
         super().__init__(rule, counting)
         self._least, self._greatest = INT64_MIN, INT64_MAX  # of a counter: entries are checked
+        self._adjusts = True
 
     def run(self) -> None:
         """Count all entries; the answers are means, where the member has enough entries."""
@@ -163,15 +162,8 @@ class MeanCounting(SumCounting):
             means = {window: mean_of(total, least) for window, total in totals.items()}
             scores[place] = {window: mean for window, mean in means.items() if mean is not None}
 
-    def _add(
-        self,
-        name: str,
-        amount: int,
-        at_ms: int,
-        routes: tuple[Route, ...],
-        effects: list[Effect] | None = None,
-    ) -> dict[str, int]:
+    def _stored_amount(self, amount: int, scores: list[int]) -> int:
         check_entry(amount, self._settings)
-        for route in routes:
-            check_room(self._counter(route.space, self._member(name)).score)
-        return super()._add(name, packed(amount), at_ms, routes, effects)
+        for score in scores:
+            check_room(score)
+        return packed(amount)

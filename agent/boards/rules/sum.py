@@ -7,15 +7,16 @@ key is known.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import NoReturn
+from typing import NoReturn, TypeAlias
 
 from agent.boards.rules.adjusted import adjustment_parts, restore_removed
 from agent.boards.rules.base import (
-    Cells,
+    Buckets,
     CountedBoard,
     Counting,
+    EntryKey,
     Note,
     Part,
     ReadSet,
@@ -28,14 +29,23 @@ from agent.boards.rules.base import (
 )
 from agent.boards.rules.kept_results import KeptResults
 from agent.boards.score_format import ScoreFormat
-from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, record_groups
-from agent.boards.windows.routing import Route
+from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, spaces_near
+from agent.boards.windows.routing import Route, Routes, WindowRouting
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import counter, hybrid_clock, idempotency_record, result
-from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
-from agent.crdt.idempotency_record import Effect, IdempotencyRecord, effect_of, record_of
-from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_replica
-from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated
+from agent.crdt.cell import Key, Row
+from agent.crdt.idempotency_record import EffectParts, IdempotencyRecord
+from agent.crdt.own_counter import (
+    ABSENT,
+    CHANGED,
+    IMPLIED,
+    OwnCounter,
+    own_counter,
+    slot_part,
+    total_part,
+)
+from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
+from agent.crdt.total import Total, grown, saturated
 from agent.entry import (
     Entry,
     Score,
@@ -50,6 +60,8 @@ from agent.errors import Conflict, Gone, Malformed, OutOfRange, Refused
 from agent.limits import COUNTER_SLOT_MAX, KEY_BYTES_MAX, SCORE_MAX, TIME_MS_MIN
 
 _UP, _DOWN = int(Kind.UP), int(Kind.DOWN)
+# By the length of a key, what precedes it in a record's slot.
+_KEY_HEADS = [prefix_of_key(Kind.RECORD, bytes(size))[:3] for size in range(KEY_BYTES_MAX + 1)]
 
 
 class KeptSum(KeptResults):
@@ -92,41 +104,49 @@ class Sum(ScoringRule):
     kept = KeptSum
 
     def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
-        """this incarnation's counter slots, the totals, and the records of the keys."""
-        routing = writer.routing(board)
+        """This incarnation's counters, and the records of the keys."""
+        routing, now_ms = writer.routing(board), writer.now_ms
         up = slot_of_replica(Kind.UP, writer.inc)
         down = slot_of_replica(Kind.DOWN, writer.inc)
         reads = ReadSet()
-        cells, totals, groups = reads.cells, reads.totals, reads.groups
         seen: set[str] = set()  # members with an entry of now: all of those need the same
+
+        def sets_at(at_ms: int) -> tuple[int, int, Routes, list[set[bytes]], set[EntryKey]]:
+            from_ms, to_ms, routes, buckets = _period(board, routing, at_ms)
+            columns = [reads.counters.setdefault((route.space, up), set()) for route in routes.open]
+            return from_ms, to_ms, routes, columns, reads.keys.setdefault(buckets, set())
+
+        from_ms, to_ms, routes, columns, keys = sets_at(now_ms)
         for entry in entries:
+            at_ms = entry.at
             takes_away = type(entry.add) is not int or entry.add < 0  # others are not parsed yet
-            if entry.at is None and entry.key is None and not takes_away:
-                if entry.member in seen:
+            if at_ms is None and entry.key is None:
+                if entry.member in seen and not takes_away:
                     continue
                 seen.add(entry.member)
-            member = entry.member.encode(errors="replace")
-            at_ms = load_time_ms(entry, writer.now_ms)
-            routes = routing.at(at_ms)
-            for route in routes.open:
-                space = route.space
-                totals.add((space, member))
-                cells.add((space, member, up))
-                if takes_away:
-                    cells.add((space, member, down))
+                at_ms = now_ms
+            elif type(at_ms) is not int or not from_ms <= at_ms < to_ms:
+                at_ms = load_time_ms(entry, now_ms)
+            if not from_ms <= at_ms < to_ms:
+                from_ms, to_ms, routes, columns, keys = sets_at(at_ms)
+            member = entry.member.encode("utf-8", "replace")
+            for members in columns:
+                members.add(member)
+            if takes_away:
+                for route in routes.open:
+                    reads.cells.add((route.space, member, down))
             if entry.key is not None:
                 reads.keyed += 1
                 for route in routes.closed:
-                    totals.add((route.space, member))
-                key = entry.key.encode(errors="replace")
-                if at_ms < 0 or len(key) > KEY_BYTES_MAX:
-                    continue  # refused: before 1970 there are no records
-                groups.update(record_groups(board.name, member, key, at_ms, board.generation))
+                    reads.counters.setdefault((route.space, up), set()).add(member)
+                key = entry.key.encode("utf-8", "replace")
+                if len(key) <= KEY_BYTES_MAX:
+                    keys.add((member, _KEY_HEADS[len(key)] + key))
         return reads
 
     def count(self, counting: Counting) -> None:
         """Add up a group of entries."""
-        (ColumnCounting if self.format.columns else SumCounting)(self, counting).run()
+        SumCounting(self, counting).run()
 
     def parts(self, rows: Iterable[Row]) -> list[Part]:
         """With columns, one net amount per incarnation: an entry's columns differ in sign."""
@@ -158,37 +178,23 @@ class Sum(ScoringRule):
         return [Part(word, inc, minor - major, None, key or None)]
 
 
-class _Counter:
-    """One member's counter in one window, while a group of entries is added to it.
-
-    total, stored_up, stored_down: its total and this incarnation's slots before the group. The `-`
-        slot is read on the first subtraction.
-    score, up, down: their current values.
-    up_recorded, down_recorded: whether a record implies the slot's current value.
-    """
-
-    __slots__ = (
-        "down",
-        "down_recorded",
-        "key",
-        "owner",
-        "score",
-        "stored_down",
-        "stored_up",
-        "total",
-        "up",
-        "up_recorded",
+def _period(
+    board: CountedBoard, routing: WindowRouting, at_ms: int
+) -> tuple[int, int, Routes, Buckets]:
+    """The range of times routed like `at_ms`, their windows, and their key buckets (own first)."""
+    routes, bucket = routing.at(at_ms), at_ms // RECORD_BUCKET_MS
+    return (
+        max(routes.from_ms, bucket * RECORD_BUCKET_MS),
+        min(routes.to_ms, (bucket + 1) * RECORD_BUCKET_MS),
+        routes,
+        spaces_near(board.name, bucket, board.generation) if at_ms >= 0 else (),
     )
 
-    def __init__(self, owner: MemberKey, key: Key, cells: Cells) -> None:
-        self.owner = owner
-        self.key = key
-        self.total = total = cells.total(owner)
-        self.score = 0 if total is None else saturated(total[0])
-        self.up = self.stored_up = cells.value(key)
-        self.down: Value | None = None
-        self.stored_down: Value | None = None
-        self.up_recorded = self.down_recorded = False
+
+_Window: TypeAlias = tuple[
+    str, bytes, bytes, bool, dict[bytes, OwnCounter], Mapping[bytes, OwnCounter]
+]
+"""The parts of a `Route`, the counters that the group has changed, and those before the group."""
 
 
 class SumCounting:
@@ -207,13 +213,14 @@ class SumCounting:
         self._effect = counting.effect
         self._board = counting.board
         self._least, self._greatest = settings.least, settings.greatest
+        self._adjusts = bool(rule.format.columns)  # whether `_stored_amount` is needed
         inc = counting.writer.inc
         self._up = slot_of_replica(Kind.UP, inc)
         self._down = slot_of_replica(Kind.DOWN, inc)
         self._inc = inc.to_bytes(8)
-        self._counters: dict[MemberKey, _Counter] = {}
         self._routes: tuple[Route, ...] = ()
-        self._routed: dict[str, list[tuple[Route, _Counter]]] = {}  # by member, in these routes
+        self._windows: list[_Window] = []  # of these routes
+        self._period = _period(self._board, counting.routing, counting.writer.now_ms)
         self._retention_ms = settings.key_retention_ms
         # What this agent has closed it never takes again, whatever its clock says; nor what was
         # collected before it joined.
@@ -229,7 +236,6 @@ class SumCounting:
             self._closed_to_ms, counting.writer.now_ms - self._retention_ms, TIME_MS_MIN
         )
         self._members: dict[str, bytes] = {}  # the names that passed validation
-        self._new_records: dict[SlotGroup, IdempotencyRecord] = {}
 
     def run(self) -> None:
         """Count all entries."""
@@ -259,30 +265,12 @@ class SumCounting:
                     routes = counting.routing.at(at_ms)
                 if routes.closed or not routes.open:
                     routes = counting.routes(place, at_ms)
-                scores.append(self._add(entry.member, amount, at_ms, routes.open))
+                member = self._members.get(entry.member) or self._member(entry.member)
+                scores.append(self._add(member, amount, at_ms, routes.open))
             except Refused as error:
                 counting.refuse(place, error)
-        self._settle()
-        if self._board.has_removals and any(
-            count.total and count.total[3] >= REMOVED_FLAG for count in self._counters.values()
-        ):
-            restore_removed(counting)
-
-    def _settle(self) -> None:
-        """Write the changed slots and totals into the effect."""
-        values, totals, implied = self._effect.values, self._effect.totals, self._effect.implied
-        for owner, count in self._counters.items():
-            total, up, down = count.total, count.up, count.down
-            if up is not count.stored_up and up is not None:
-                values[count.key] = up
-                if count.up_recorded:
-                    implied.add(count.key)
-                totals[owner] = total = grown(total, _UP, count.stored_up, up)
-            if down is not count.stored_down and down is not None:
-                values[*owner, self._down] = down
-                if count.down_recorded:
-                    implied.add((*owner, self._down))
-                totals[owner] = grown(total, _DOWN, count.stored_down, down)
+        if self._board.has_removals:
+            restore_removed(counting, self._up)
 
     def amount_of(self, entry: Entry) -> int:
         """The `add` of an entry that the quick check in `run` did not pass.
@@ -300,75 +288,115 @@ class SumCounting:
 
     def _add(
         self,
-        name: str,
+        member: bytes,
         amount: int,
         at_ms: int,
         routes: tuple[Route, ...],
-        effects: list[Effect] | None = None,
+        effects: list[EffectParts] | None = None,
     ) -> dict[str, int]:
         """Count an entry in all of these windows, or in none; returns the scores by window.
 
         Args:
             effects: for a keyed entry, receives what its record has to say.
         """
-        if routes is not self._routes:
-            self._routes, self._routed = routes, {}
-        routed = self._routed.get(name)
-        if routed is None:
-            member = self._member(name)
-            routed = [(route, self._counter(route.space, member)) for route in routes]
-            self._routed[name] = routed
-        for _, count in routed:
-            if amount < 0:
-                self._check_down(count, -amount)
-            elif amount and count.score + amount > self._greatest:
-                refuse_range("add", amount, count.score + amount, self._settings)
-            elif count.up is not None and count.up[0] + amount > COUNTER_SLOT_MAX:
+        windows = self._windows if routes is self._routes else self._use(routes)
+        if self._adjusts:
+            amount = self._stored_amount(amount, self._scores(member, routes))
+        if amount <= 0:
+            return self._add_nonpositive(member, amount, at_ms, effects)
+        scores, updates, status = {}, [], CHANGED if effects is None else IMPLIED
+        # `counter.add` and `total.grown` in one step, as this runs for most entries.
+        for window, _, shape, shown, changed, before in windows:
+            score, reached_ms, rose, slots, up, up_ms, was = changed.get(member) or before[member]
+            if at_ms > up_ms or not up:
+                up_ms = at_ms
+            if up_ms > reached_ms or not rose:
+                reached_ms = up_ms
+            if was == ABSENT:
+                slots += 1
+            score += amount
+            up += amount
+            if score > self._greatest:
+                refuse_range("add", amount, score, self._settings)
+            if up > COUNTER_SLOT_MAX:
                 self._slot_is_full()
-        scores, recorded = {}, effects is not None
-        for (window, _, shape, shown), count in routed:
-            count.score += amount
+            updates.append((changed, (score, reached_ms, True, slots, up, up_ms, status)))
             if shown:
-                scores[window] = count.score
-            if amount < 0:
-                value = count.down = counter.add(count.down, -amount, at_ms)
-                count.down_recorded = recorded
-            elif amount or recorded or (count.total is None and count.down is None):
-                # Adding 0 makes an unknown member known, and a slot that a record names must exist.
-                value = count.up = counter.add(count.up, amount, at_ms)
-                count.up_recorded = recorded
-            else:
-                continue
+                scores[window] = score if score > 0 else saturated(score)
             if effects is not None:
-                effects.append(effect_of((shape, window, amount, value[0], value[1])))
+                effects.append((shape, window, amount, up, up_ms))
+        for changed, new in updates:
+            changed[member] = new
         return scores
 
-    def _check_down(self, count: _Counter, amount: int) -> None:
+    def _add_nonpositive(
+        self, member: bytes, amount: int, at_ms: int, effects: list[EffectParts] | None
+    ) -> dict[str, int]:
+        """As `_add`, for zero and for subtractions, which go into the `-` slot."""
+        scores, recorded, effect = {}, effects is not None, self._effect
+        for _, space, _, _, changed, before in self._windows if amount else ():
+            score = (changed.get(member) or before[member])[0]
+            self._check_down(score, (space, member, self._down), -amount)
+        for window, space, shape, shown, changed, before in self._windows:
+            old = changed.get(member) or before[member]
+            total = total_part(old)
+            if amount:
+                key = (space, member, self._down)
+                held = self._counting.value(key)
+                value = effect.values[key] = counter.add(held, -amount, at_ms)
+                changed[member] = grown(total, _DOWN, held, value)[:] + old[4:]
+                (effect.implied.add if recorded else effect.implied.discard)(key)
+            else:
+                value = counter.add(held := slot_part(old), 0, at_ms)
+                # Adding 0 makes an unknown member known, and a slot that a record names must exist.
+                if held is None and (recorded or total is None):
+                    status = IMPLIED if recorded else CHANGED
+                    changed[member] = own_counter(grown(total, _UP, None, value), value, status)
+            if shown:
+                scores[window] = saturated(old[0] + amount)
+            if effects is not None:
+                effects.append((shape, window, amount, value[0], value[1]))
+        return scores
+
+    def _stored_amount(self, amount: int, scores: list[int]) -> int:
+        """Check an amount against the member's current scores; returns what the counters gain."""
+        for score in scores:
+            self._rule.format.check_increment(score, amount)
+        return amount
+
+    def _check_down(self, score: int, key: Key, amount: int) -> None:
         if self._settings.grow_only:
             _only_grows(self._rule.format.show(-amount), self._board.name)
         # Concurrent regions may have carried the total out of the range: back is allowed.
-        if count.score - amount < self._least:
-            refuse_range("add", -amount, count.score - amount, self._settings)
-        if count.down is None:
-            count.down = count.stored_down = self._cells.value((*count.owner, self._down))
-        if count.down is not None and count.down[0] + amount > COUNTER_SLOT_MAX:
+        if score - amount < self._least:
+            refuse_range("add", -amount, score - amount, self._settings)
+        down = self._counting.value(key)
+        if down is not None and down[0] + amount > COUNTER_SLOT_MAX:
             self._slot_is_full()
 
     def _member(self, name: str) -> bytes:
-        """Validate and encode a member's name, once per group."""
-        member = self._members.get(name)
-        if member is None:
-            member = name_bytes(name)
-            self._counting.check_member(member)
-            self._members[name] = member
+        """Validate and encode a member's name, and remember it for the rest of the group."""
+        member = name_bytes(name)
+        self._counting.check_member(member)
+        self._members[name] = member
         return member
 
-    def _counter(self, space: bytes, member: bytes) -> _Counter:
-        owner = (space, member)
-        count = self._counters.get(owner)
-        if count is None:
-            count = self._counters[owner] = _Counter(owner, (space, member, self._up), self._cells)
-        return count
+    def _use(self, routes: tuple[Route, ...]) -> list[_Window]:
+        """Make these the current routes; returns their windows."""
+        if routes is not self._routes:
+            self._routes, self._windows = routes, []
+            for route in routes:
+                column = (route.space, self._up)
+                changed = self._effect.counters.setdefault(column, {})
+                self._windows.append((*route, changed, self._cells.counters(column)))
+        return self._windows
+
+    def _scores(self, member: bytes, routes: tuple[Route, ...]) -> list[int]:
+        """A member's current score in each of these windows."""
+        return [
+            saturated((changed.get(member) or before[member])[0])
+            for _, _, _, _, changed, before in self._use(routes)
+        ]
 
     def _slot_is_full(self) -> NoReturn:
         entry_format = self._settings.entry_format
@@ -388,16 +416,25 @@ class SumCounting:
             Refused: among others `key_conflict`: the key was counted with other content.
         """
         counting, writer = self._counting, self._counting.writer
-        member = self._member(entry.member)
+        known = self._members.get(entry.member)
+        member = known or self._member(entry.member)
         at_ms = entry.at
         if type(at_ms) is not int or not self._keys_from_ms < at_ms <= writer.now_ms:
             at_ms = self._time_of_key(entry)
-        board = self._board
-        groups = record_groups(board.name, member, key, at_ms, board.generation)
-        records = self._cells.records(groups)
-        for group in groups:
-            if group in self._new_records:
-                records.append((writer.inc, self._new_records[group]))
+        from_ms, to_ms, routes, buckets = self._period
+        if not from_ms <= at_ms < to_ms:
+            _, _, routes, buckets = self._period = _period(self._board, counting.routing, at_ms)
+        prefix = _KEY_HEADS[len(key)] + key
+        slot = prefix + self._inc
+        records = []
+        for row in self._cells.key_records(buckets, (member, prefix)):
+            if record := idempotency_record.unpack(row.value):
+                records.append((int.from_bytes(row.slot[-8:]), record))  # noqa: PERF401 -- rare
+        for space in buckets if known else ():
+            value = self._effect.records.get((space, member, slot))
+            if value and (record := idempotency_record.unpack(value)):
+                records.append((writer.inc, record))
+        cell = (buckets[0], member, slot)
         content = idempotency_record.content_of(amount, at_ms)
         if records:
             bucket = at_ms // RECORD_BUCKET_MS
@@ -410,30 +447,25 @@ class SumCounting:
                     field="key",
                     hint="send the same `add` and `at` in every retry, or use a new key",
                 )
-            routes = counting.routing.at(at_ms)
-            self._count_in_missing(
-                records, groups[0], amount, at_ms, content, entry.member, routes.open
-            )
+            self._count_in_missing(records, cell, amount, at_ms, content, routes.open)
             self._effect.notes[place] = Note((), hybrid_clock.ms_of(first.hlc))
-            return {
-                route.window: self._counter(route.space, member).score
-                for route in (*routes.open, *routes.closed)
-                if route.shown
-            }
+            windows = routes.open + routes.closed
+            scores = zip(windows, self._scores(member, windows), strict=True)
+            return {route.window: score for route, score in scores if route.shown}
         if len(self._effect.records) >= writer.records_left:
-            series = keys_series(board.name, board.generation)
+            series = keys_series(self._board.name, self._board.generation)
             raise records_are_full(writer.records_held_by(series), writer.records_max)
-        routes = counting.routes(place, at_ms)
-        return self._add_recorded(groups[0], entry.member, amount, at_ms, content, routes.open)
+        if routes.closed or not routes.open:
+            routes = counting.routes(place, at_ms)
+        return self._add_recorded(cell, amount, at_ms, content, routes.open)
 
     def _count_in_missing(
         self,
         records: list[tuple[int, IdempotencyRecord]],
-        group: SlotGroup,
+        cell: Key,
         amount: int,
         at_ms: int,
         content: bytes,
-        name: str,
         routes: tuple[Route, ...],
     ) -> None:
         """Count a retry in the windows that no region that counted its key knew of.
@@ -450,7 +482,7 @@ class SumCounting:
         if not missing or len(self._effect.records) >= writer.records_left:
             return
         with suppress(OutOfRange):  # the retry succeeds even if these windows have no room for it
-            self._add_recorded(group, name, amount, at_ms, content, missing)
+            self._add_recorded(cell, amount, at_ms, content, missing)
 
     def _time_of_key(self, entry: Entry) -> int:
         """The time of a keyed entry, while its key can still be recorded from others.
@@ -487,39 +519,19 @@ class SumCounting:
 
     def _add_recorded(
         self,
-        group: SlotGroup,
-        name: str,
+        cell: Key,
         amount: int,
         at_ms: int,
         content: bytes,
         routes: tuple[Route, ...],
     ) -> dict[str, int]:
-        """Count an entry as `_add` does, and write its record in the group of its key."""
-        effects: list[Effect] = []
-        scores, effect = self._add(name, amount, at_ms, routes, effects), self._effect
+        """Count an entry as `_add` does, and write its record into `cell`."""
+        effects: list[EffectParts] = []
+        scores, effect = self._add(cell[1], amount, at_ms, routes, effects), self._effect
         effect.hlc = hybrid_clock.tick(effect.hlc, self._counting.writer.now_ms)
-        record = record_of((effect.hlc, at_ms, content, self._board.generation, tuple(effects)))
-        space, member, prefix = group
-        effect.records.append(((space, member, prefix + self._inc), record))
-        self._new_records[group] = record
+        record = (effect.hlc, at_ms, content, self._board.generation, effects)
+        effect.records[cell] = idempotency_record.pack(record)
         return scores
-
-
-class ColumnCounting(SumCounting):
-    """Counts entries on a board with columns, each of which has its own range."""
-
-    def _add(
-        self,
-        name: str,
-        amount: int,
-        at_ms: int,
-        routes: tuple[Route, ...],
-        effects: list[Effect] | None = None,
-    ) -> dict[str, int]:
-        for route in routes:
-            total = self._counter(route.space, self._member(name)).score
-            self._rule.format.check_increment(total, amount)
-        return super()._add(name, amount, at_ms, routes, effects)
 
 
 def _only_grows(amount: Score, board: str) -> NoReturn:

@@ -10,7 +10,7 @@ from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Row, SlotGroup, Value
 from agent.crdt.idempotency_record import IdempotencyRecord
-from agent.crdt.slot import Kind, key_in, prefix_of_key
+from agent.crdt.slot import key_in
 from agent.crdt.space import NO_SHAPE, Space, decode_space, encode_space
 from agent.errors import Malformed
 from agent.limits import CLOCK_MS_MAX
@@ -21,7 +21,6 @@ KEYS_GENERATIONS = 2**16
 # How far a retry's `at` may move across a bucket boundary. With more, one record could match both
 # neighbouring buckets, and separate uses of a key would cancel each other through it.
 RETRY_DRIFT_MS = RECORD_BUCKET_MS // 2
-_RECORD = Kind.RECORD
 
 
 def keys_generation(generation: int) -> int:
@@ -48,18 +47,9 @@ def keys_space(board: str, at_ms: int, generation: int) -> bytes:
     return encode_space(Space(board, keys_generation(generation), NO_SHAPE, window.id))
 
 
-def record_groups(
-    board: str, member: bytes, key: bytes, at_ms: int, generation: int
-) -> list[SlotGroup]:
-    """The groups of slots with the records of a key, that of its time first."""
-    prefix = prefix_of_key(_RECORD, key)
-    spaces = _spaces_near(board, at_ms // RECORD_BUCKET_MS, generation)
-    return [(space, member, prefix) for space in spaces]
-
-
 @lru_cache(4096)
-def _spaces_near(board: str, bucket: int, generation: int) -> tuple[bytes, ...]:
-    """The spaces of records of a bucket and of its neighbours."""
+def spaces_near(board: str, bucket: int, generation: int) -> tuple[bytes, ...]:
+    """The spaces of records of a bucket, then of its neighbours."""
     times = ((bucket + near) * RECORD_BUCKET_MS for near in (0, -1, 1))
     return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
 
