@@ -31,12 +31,14 @@ from agent.store.lock import file_ids
 from agent.store.lookup import above
 from agent.store.memtable import Memtable
 from agent.store.runs import drop, sweep
-from agent.store.schema import checkpoint, open_flusher
+from agent.store.schema import force_sync, open_flusher, open_reader
+from agent.store.writeback import synced_gradually
 
 # Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
 # cell leaves at most two rows, so deletion outpaces writes at any load.
 SWEEP_ROWS = 20_000
 REPLAY_BYTES_MAX = 16 * 2**20  # a replay may run in a busy agent, for a snapshot
+DURABLE = b"durable\n"
 NICE = 5  # so that the agent's own process goes first
 
 
@@ -99,6 +101,7 @@ def flush(
             raise StoreError("another process has opened this database")
         for changes in commits:
             if changes.number <= number:
+                force_sync(db)  # a flush process may have died before it synced this commit
                 continue
             number += 1
             if changes.number > number:
@@ -226,7 +229,7 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
 def main(database: Path, ids: str) -> int:
     """Flush the segments named on standard input, a line a flush.
 
-    Each flush is answered with an empty line, whether it succeeded or not.
+    The response to each is DURABLE, or an empty line if it failed.
 
     Args:
         ids: of the files that the agent has open; see file_ids.
@@ -236,20 +239,24 @@ def main(database: Path, ids: str) -> int:
     gc.disable()  # rows have no cycles, and are very many
     if file_ids(database) != ids:  # they were removed or replaced: these are not the agent's
         return 1
-    with closing(open_flusher(database)) as db:
+    files = [os.open(name, os.O_RDONLY) for name in (database, f"{database}-wal")]  # until exit
+    with closing(open_flusher(database)) as db, closing(open_reader(database)) as reader:
+        reader.execute("SELECT commits FROM state").fetchone()
         db.execute("SELECT commits FROM state").fetchone()
         if file_ids(database) != ids:
             return 1
         for line in sys.stdin:
             told = [opened(Path(name)) for name in json.loads(line)]
             commits = (changes for segment in told for changes in segment.changes())
+            response = b"\n"
             with suppress(sqlite3.Error, StoreError):  # the agent looks at the tables, and tries it
-                flush(db, commits, told[0].boot)
-                checkpoint(db, "RESTART")
+                with synced_gradually(db, reader, *files):
+                    flush(db, commits, told[0].boot)
+                response = DURABLE
                 db.execute("PRAGMA shrink_memory")
             for segment in told:
                 os.close(segment.file)
-            sys.stdout.write("\n")
+            sys.stdout.buffer.write(response)
             sys.stdout.flush()
     return 0
 

@@ -257,6 +257,11 @@ def checkpoint(connection: sqlite3.Connection, mode: str) -> bool:
         connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
 
 
+def force_sync(connection: sqlite3.Connection) -> None:
+    """Rewrite one page unchanged. Committing that makes all earlier transactions durable."""
+    connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+
+
 def _set_up(connection: sqlite3.Connection) -> None:
     connection.execute("PRAGMA synchronous = FULL")
     connection.execute("PRAGMA fullfsync = ON")  # only affects macOS

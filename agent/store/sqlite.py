@@ -36,7 +36,7 @@ from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.archive import Progress
 from agent.store.finals import keep_or_discard
-from agent.store.flush import SWEEP_ROWS, Merged, end_journal, flush, recover, write
+from agent.store.flush import DURABLE, SWEEP_ROWS, Merged, end_journal, flush, recover, write
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
@@ -49,6 +49,7 @@ from agent.store.schema import (
     WAL_PAGES,
     checkpoint,
     damage,
+    force_sync,
     is_damage,
     open_reader,
     open_writer,
@@ -372,6 +373,7 @@ class SqliteStore:
             flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
         except (OSError, StoreError) as caught:
             error = str(caught)
+            force_sync(self._db)  # the flush process may have read it, but not synced its work
         if self._flushed_to() < newest.number:
             log.error("journal_unreadable", error=error, effect="none: flushed from memory")
             with self._db:
@@ -387,8 +389,8 @@ class SqliteStore:
     def _flush_beside(self, segments: Sequence[Segment], number: int) -> bool:
         """Have another process flush: its work is in Python, and would take this one's turns.
 
-        Returns whether the tables have the commits up to a number now. If not, the caller flushes
-        them itself: then an error there is raised here.
+        Returns whether the commits up to a number are durable in the tables. If not, the caller
+        flushes them itself: then an error there is raised here.
         """
         if self._flusher is not None and self._flusher.poll() is not None:
             self._end_flusher()
@@ -410,10 +412,9 @@ class SqliteStore:
             answers = poll()  # `select` takes no descriptor above 1023, as after many connections
             answers.register(said, POLLIN)
             if answers.poll(FLUSH_S * 1_000):
-                said.readline()
-            else:
-                self._flusher.kill()
-        return self._flushed_to() >= number
+                return said.readline() == DURABLE and self._flushed_to() >= number
+            self._flusher.kill()
+        return False
 
     def _end_flusher(self) -> None:
         """Wait until the flushing process has ended, as it does with its input."""
