@@ -152,7 +152,7 @@ class Certifier:
         if commit.mended:
             self._all = self._late_due = True
             self._loop.wake()
-        for _, outcome in commit.outcomes:
+        for outcome in commit.outcomes:
             for space in outcome.late:
                 self._look_again(space)
                 self._late_due = True

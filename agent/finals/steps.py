@@ -116,7 +116,7 @@ def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
     if commit.mended:
         for window in pending.values():
             window.sum = None  # no outcome tells what was damaged: it is read again
-    for _, outcome in commit.outcomes:
+    for outcome in commit.outcomes:
         for space, added in outcome.late.items():
             known = pending.get(space)
             if known is not None and known.sum is not None:

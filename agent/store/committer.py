@@ -37,7 +37,7 @@ class Commit:
     own: whether this agent's own cells changed (then its peers are notified).
     rows: how many cells changed.
     cells: how many cells there are.
-    outcomes: the transactions that changed cells, each with the lsn of its first row.
+    outcomes: the transactions that changed cells.
     failures: why transactions failed, if any did.
     damaged: cells that were found not to hold what was written to them.
     replaced: why this batch replaced the incarnation by a new one; None if it did not.
@@ -50,7 +50,7 @@ class Commit:
     rows: int = 0
     cells: int = 0
     alarms: Alarms = field(default_factory=Alarms)
-    outcomes: list[tuple[int, Outcome]] = field(default_factory=list)
+    outcomes: list[Outcome] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     damaged: list[Key] = field(default_factory=list)
     replaced: Retirement | None = None
@@ -171,7 +171,7 @@ class Committer:
         outcome, answers = self._apply_and_store(operations, now_ms)
         commit.rows += outcome.state.lsn - lsn
         if outcome.state.lsn > lsn:
-            commit.outcomes.append((lsn + 1, outcome))
+            commit.outcomes.append(outcome)
         commit.alarms.add(outcome.alarms)
         return answers
 

@@ -369,11 +369,13 @@ class SqliteStore:
     def _flush_here(self, sealed: Sequence[_Sealed]) -> None:
         """Flush on this thread; from memory, where the journal can't be read."""
         newest, error = sealed[-1].view, "its last record is corrupt"
+        if self._flushed_to() >= newest.number:  # by a process that did not confirm its sync
+            force_sync(self._db)
+            return
         try:
             flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
         except (OSError, StoreError) as caught:
             error = str(caught)
-            force_sync(self._db)  # the flush process may have read it, but not synced its work
         if self._flushed_to() < newest.number:
             log.error("journal_unreadable", error=error, effect="none: flushed from memory")
             with self._db:

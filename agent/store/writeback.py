@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from agent.store.schema import checkpoint, force_sync
 
 SLICE_BYTES = 256 * 1024
+KEPT_WAL_BYTES = 512 * 2**20  # for the next flush: freeing and allocating blocks stalls syncs too
 CLEAN_S = 0.000_05  # a slice that takes less had nothing to write
 _WRITE_AND_WAIT = 7  # SYNC_FILE_RANGE_WAIT_BEFORE | _WRITE | _WAIT_AFTER
 
@@ -52,7 +53,7 @@ def synced_gradually(
         sqlite3.Error: the transactions may be visible without being durable.
     """
     db.execute("PRAGMA wal_autocheckpoint = 0")
-    db.execute("PRAGMA journal_size_limit = -1")  # the next flush reuses the blocks
+    db.execute(f"PRAGMA journal_size_limit = {KEPT_WAL_BYTES}")
     db.execute("PRAGMA synchronous = NORMAL")
     try:
         yield

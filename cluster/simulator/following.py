@@ -32,5 +32,5 @@ class Certifying:
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums."""
         follow(self.pending, commit)
-        for _, outcome in commit.outcomes:
+        for outcome in commit.outcomes:
             self.followed |= outcome.late.keys() & self.pending.keys()

@@ -6,6 +6,7 @@ import asyncio
 import os
 import resource
 import sqlite3
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -332,3 +333,43 @@ def test_one_that_outlives_its_agent_does_not_write_for_the_next(
         with pytest.raises(StoreError, match="another process"):
             flush(db, told.changes(), told.boot)
     assert in_tables(earlier) == [b"a"]
+
+
+def test_the_database_file_alone_has_a_finished_flush(beside, tmp_path, monkeypatch):
+    monkeypatch.setattr(beside, "_flush_here", lambda _: pytest.fail("the process failed"))
+    beside.flush()
+    subprocess.run(["/bin/cp", beside.path, tmp_path / "alone.db"], check=True)  # keeps our locks
+    assert in_tables(tmp_path / "alone.db") == [b"a"]
+
+
+@pytest.mark.parametrize("by_recovery", [False, True])
+def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_recovery):
+    dies = (
+        "import os, sys, pathlib; from agent.store import flush, writeback;"
+        " writeback.write_out = lambda file: os._exit(9);"
+        " flush.main(pathlib.Path(sys.argv[1]), sys.argv[2])"
+    )
+    process = beside._flusher = subprocess.Popen(
+        [sys.executable, "-c", dies, beside.path, beside._ids],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
+    segment, wal, sizes = beside._journal.segment, Path(f"{beside.path}-wal"), []
+    flush_beside = beside._flush_beside
+
+    def observed(*arguments):
+        is_durable = flush_beside(*arguments)
+        assert (process.wait(), in_tables(beside.path)) == (9, [b"a"])
+        sizes.append(wal.stat().st_size)
+        return is_durable
+
+    monkeypatch.setattr(beside, "_flush_beside", observed)
+    if by_recovery:
+        observed([segment], segment.first)
+        flush(beside._db, segment.changes())
+    else:
+        beside.flush()
+    # The log grew by a commit of a connection that syncs every commit.
+    assert wal.stat().st_size > sizes[0]
+    assert beside._db.execute("PRAGMA synchronous").fetchone() == (2,)
+    monkeypatch.undo()

@@ -288,3 +288,15 @@ async def test_rounds_go_on_by_themselves_while_members_are_written(
         assert redis_scrubber.counts.differences == 0
         assert redis_scrubber.report.round_ended_ms is not None
         await agent.serving(scores)
+
+
+async def test_members_are_counted_only_once_most_are_flushed(server, tmp_path, monkeypatch):
+    counts = []
+    monkeypatch.setattr(redis_compare, "UNFLUSHED_MAX", 9)
+    monkeypatch.setattr(redis_compare, "count_ranked", lambda *_: counts.append(10) or 10)
+    async with scrubbed(server, tmp_path / "eu", 10) as (agent, redis_scrubber, _scores):
+        await round_of(agent, redis_scrubber)
+        assert (counts, redis_scrubber.counts.members) == ([], 10)
+        await agent.readers.flush()
+        await round_of(agent, redis_scrubber)
+        assert counts == [10]

@@ -7,16 +7,15 @@ key is known.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import NoReturn, TypeAlias
 
 from agent.boards.rules.adjusted import adjustment_parts, restore_removed
 from agent.boards.rules.base import (
-    Buckets,
     CountedBoard,
     Counting,
-    EntryKey,
     Note,
     Part,
     ReadSet,
@@ -30,7 +29,7 @@ from agent.boards.rules.base import (
 from agent.boards.rules.kept_results import KeptResults
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, spaces_near
-from agent.boards.windows.routing import Route, Routes, WindowRouting
+from agent.boards.windows.routing import Route
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import counter, hybrid_clock, idempotency_record, result
 from agent.crdt.cell import Key, Row
@@ -39,13 +38,14 @@ from agent.crdt.own_counter import (
     ABSENT,
     CHANGED,
     IMPLIED,
+    Column,
     OwnCounter,
     own_counter,
     slot_part,
     total_part,
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
-from agent.crdt.total import Total, grown, saturated
+from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated
 from agent.entry import (
     Entry,
     Score,
@@ -59,7 +59,6 @@ from agent.entry import (
 from agent.errors import Conflict, Gone, Malformed, OutOfRange, Refused
 from agent.limits import COUNTER_SLOT_MAX, KEY_BYTES_MAX, SCORE_MAX, TIME_MS_MIN
 
-_UP, _DOWN = int(Kind.UP), int(Kind.DOWN)
 # By the length of a key, what precedes it in a record's slot.
 _KEY_HEADS = [prefix_of_key(Kind.RECORD, bytes(size))[:3] for size in range(KEY_BYTES_MAX + 1)]
 
@@ -108,15 +107,12 @@ class Sum(ScoringRule):
         routing, now_ms = writer.routing(board), writer.now_ms
         up = slot_of_replica(Kind.UP, writer.inc)
         down = slot_of_replica(Kind.DOWN, writer.inc)
-        reads = ReadSet()
+        counters = defaultdict[Column, set[bytes]](set)
+        reads = ReadSet(counters=counters, keys=defaultdict(set))
         seen: set[str] = set()  # members with an entry of now: all of those need the same
-
-        def sets_at(at_ms: int) -> tuple[int, int, Routes, list[set[bytes]], set[EntryKey]]:
-            from_ms, to_ms, routes, buckets = _period(board, routing, at_ms)
-            columns = [reads.counters.setdefault((route.space, up), set()) for route in routes.open]
-            return from_ms, to_ms, routes, columns, reads.keys.setdefault(buckets, set())
-
-        from_ms, to_ms, routes, columns, keys = sets_at(now_ms)
+        routes = routing.at(now_ms)
+        columns: list[set[bytes]] = []  # the members to read in each open window of `routes`
+        from_ms = to_ms = 0  # the times for which both hold
         for entry in entries:
             at_ms = entry.at
             takes_away = type(entry.add) is not int or entry.add < 0  # others are not parsed yet
@@ -128,7 +124,8 @@ class Sum(ScoringRule):
             elif type(at_ms) is not int or not from_ms <= at_ms < to_ms:
                 at_ms = load_time_ms(entry, now_ms)
             if not from_ms <= at_ms < to_ms:
-                from_ms, to_ms, routes, columns, keys = sets_at(at_ms)
+                _, _, from_ms, to_ms = routes = routing.at(at_ms)
+                columns = [counters[route.space, up] for route in routes.open]
             member = entry.member.encode("utf-8", "replace")
             for members in columns:
                 members.add(member)
@@ -138,10 +135,11 @@ class Sum(ScoringRule):
             if entry.key is not None:
                 reads.keyed += 1
                 for route in routes.closed:
-                    reads.counters.setdefault((route.space, up), set()).add(member)
+                    counters[route.space, up].add(member)
                 key = entry.key.encode("utf-8", "replace")
-                if len(key) <= KEY_BYTES_MAX:
-                    keys.add((member, _KEY_HEADS[len(key)] + key))
+                if at_ms >= 0 and len(key) <= KEY_BYTES_MAX:  # others will be rejected
+                    buckets = spaces_near(board.name, at_ms // RECORD_BUCKET_MS, board.generation)
+                    reads.keys[buckets].add((member, _KEY_HEADS[len(key)] + key))
         return reads
 
     def count(self, counting: Counting) -> None:
@@ -178,19 +176,6 @@ class Sum(ScoringRule):
         return [Part(word, inc, minor - major, None, key or None)]
 
 
-def _period(
-    board: CountedBoard, routing: WindowRouting, at_ms: int
-) -> tuple[int, int, Routes, Buckets]:
-    """The range of times routed like `at_ms`, their windows, and their key buckets (own first)."""
-    routes, bucket = routing.at(at_ms), at_ms // RECORD_BUCKET_MS
-    return (
-        max(routes.from_ms, bucket * RECORD_BUCKET_MS),
-        min(routes.to_ms, (bucket + 1) * RECORD_BUCKET_MS),
-        routes,
-        spaces_near(board.name, bucket, board.generation) if at_ms >= 0 else (),
-    )
-
-
 _Window: TypeAlias = tuple[
     str, bytes, bytes, bool, dict[bytes, OwnCounter], Mapping[bytes, OwnCounter]
 ]
@@ -220,7 +205,7 @@ class SumCounting:
         self._inc = inc.to_bytes(8)
         self._routes: tuple[Route, ...] = ()
         self._windows: list[_Window] = []  # of these routes
-        self._period = _period(self._board, counting.routing, counting.writer.now_ms)
+        self._has_zeros = False
         self._retention_ms = settings.key_retention_ms
         # What this agent has closed it never takes again, whatever its clock says; nor what was
         # collected before it joined.
@@ -269,7 +254,8 @@ class SumCounting:
                 scores.append(self._add(member, amount, at_ms, routes.open))
             except Refused as error:
                 counting.refuse(place, error)
-        if self._board.has_removals:
+        slots = (each[3] for column in effect.counters.values() for each in column.values())
+        if self._board.has_removals and (self._has_zeros or max(slots, default=0) >= REMOVED_FLAG):
             restore_removed(counting, self._up)
 
     def amount_of(self, entry: Entry) -> int:
@@ -302,8 +288,10 @@ class SumCounting:
         windows = self._windows if routes is self._routes else self._use(routes)
         if self._adjusts:
             amount = self._stored_amount(amount, self._scores(member, routes))
-        if amount <= 0:
-            return self._add_nonpositive(member, amount, at_ms, effects)
+        if amount < 0:
+            return self._subtract(member, -amount, at_ms, effects)
+        if not amount:
+            return self._add_zero(member, at_ms, effects)
         scores, updates, status = {}, [], CHANGED if effects is None else IMPLIED
         # `counter.add` and `total.grown` in one step, as this runs for most entries.
         for window, _, shape, shown, changed, before in windows:
@@ -329,33 +317,56 @@ class SumCounting:
             changed[member] = new
         return scores
 
-    def _add_nonpositive(
+    def _subtract(
         self, member: bytes, amount: int, at_ms: int, effects: list[EffectParts] | None
     ) -> dict[str, int]:
-        """As `_add`, for zero and for subtractions, which go into the `-` slot."""
-        scores, recorded, effect = {}, effects is not None, self._effect
-        for _, space, _, _, changed, before in self._windows if amount else ():
-            score = (changed.get(member) or before[member])[0]
-            self._check_down(score, (space, member, self._down), -amount)
+        """As `_add`, for the `-` slot, which is written as a cell of its own."""
+        if self._settings.grow_only:
+            _only_grows(self._rule.format.show(-amount), self._board.name)
+        scores, updates, effect = {}, [], self._effect
         for window, space, shape, shown, changed, before in self._windows:
-            old = changed.get(member) or before[member]
-            total = total_part(old)
-            if amount:
-                key = (space, member, self._down)
-                held = self._counting.value(key)
-                value = effect.values[key] = counter.add(held, -amount, at_ms)
-                changed[member] = grown(total, _DOWN, held, value)[:] + old[4:]
-                (effect.implied.add if recorded else effect.implied.discard)(key)
-            else:
-                value = counter.add(held := slot_part(old), 0, at_ms)
-                # Adding 0 makes an unknown member known, and a slot that a record names must exist.
-                if held is None and (recorded or total is None):
-                    status = IMPLIED if recorded else CHANGED
-                    changed[member] = own_counter(grown(total, _UP, None, value), value, status)
+            score, reached_ms, rose, slots, up, up_ms, status = (
+                changed.get(member) or before[member]
+            )
+            key = (space, member, self._down)
+            held = effect.values.get(key) or self._cells.value(key)
+            down = counter.add(held, amount, at_ms)
+            score -= amount
+            if score < self._least:  # concurrent regions may have left it above the range
+                refuse_range("add", -amount, score, self._settings)
+            if down[0] > COUNTER_SLOT_MAX:
+                self._slot_is_full()
+            if not rose and down[1] > reached_ms:
+                reached_ms = down[1]
+            new = (score, reached_ms, rose, slots + (held is None), up, up_ms, status)
+            updates.append((changed, new, key, down))
             if shown:
-                scores[window] = saturated(old[0] + amount)
+                scores[window] = saturated(score)
             if effects is not None:
-                effects.append((shape, window, amount, value[0], value[1]))
+                effects.append((shape, window, -amount, down[0], down[1]))
+        for changed, new, key, down in updates:
+            changed[member], effect.values[key] = new, down
+            if effects is not None:
+                effect.implied.add(key)
+            elif effect.implied:
+                effect.implied.discard(key)
+        return scores
+
+    def _add_zero(
+        self, member: bytes, at_ms: int, effects: list[EffectParts] | None
+    ) -> dict[str, int]:
+        """Adding 0 makes an unknown member known, and a slot that a record names must exist."""
+        scores, self._has_zeros = {}, True
+        for window, _, shape, shown, changed, before in self._windows:
+            old = changed.get(member) or before[member]
+            total, value = total_part(old), counter.add(slot_part(old), 0, at_ms)
+            if old[6] == ABSENT and (effects is not None or total is None):
+                status = CHANGED if effects is None else IMPLIED
+                changed[member] = own_counter(grown(total, Kind.UP, None, value), value, status)
+            if shown:
+                scores[window] = saturated(old[0])
+            if effects is not None:
+                effects.append((shape, window, 0, value[0], value[1]))
         return scores
 
     def _stored_amount(self, amount: int, scores: list[int]) -> int:
@@ -363,16 +374,6 @@ class SumCounting:
         for score in scores:
             self._rule.format.check_increment(score, amount)
         return amount
-
-    def _check_down(self, score: int, key: Key, amount: int) -> None:
-        if self._settings.grow_only:
-            _only_grows(self._rule.format.show(-amount), self._board.name)
-        # Concurrent regions may have carried the total out of the range: back is allowed.
-        if score - amount < self._least:
-            refuse_range("add", -amount, score - amount, self._settings)
-        down = self._counting.value(key)
-        if down is not None and down[0] + amount > COUNTER_SLOT_MAX:
-            self._slot_is_full()
 
     def _member(self, name: str) -> bytes:
         """Validate and encode a member's name, and remember it for the rest of the group."""
@@ -421,9 +422,8 @@ class SumCounting:
         at_ms = entry.at
         if type(at_ms) is not int or not self._keys_from_ms < at_ms <= writer.now_ms:
             at_ms = self._time_of_key(entry)
-        from_ms, to_ms, routes, buckets = self._period
-        if not from_ms <= at_ms < to_ms:
-            _, _, routes, buckets = self._period = _period(self._board, counting.routing, at_ms)
+        routes = counting.routing.at(at_ms)
+        buckets = spaces_near(self._board.name, at_ms // RECORD_BUCKET_MS, self._board.generation)
         prefix = _KEY_HEADS[len(key)] + key
         slot = prefix + self._inc
         records = []
