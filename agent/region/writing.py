@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -65,7 +66,7 @@ class Counted(NamedTuple):
     fresh: Freshness
 
 
-class WriteOptions(NamedTuple):
+class WriteOptions(msgspec.Struct, frozen=True):
     """The encoding of `data`, whether to skip invalid entries, and whether to await a peer."""
 
     media: str
@@ -92,6 +93,7 @@ DATA_DECODERS: dict[str, Callable[[msgspec.Raw], Any]] = {
     "application/json": msgspec.json.Decoder().decode,
     "application/msgpack": msgspec.msgpack.Decoder().decode,
 }
+_member_of = attrgetter("member")
 _bytes = msgspec.msgpack.Decoder(bytes | None)
 
 
@@ -111,6 +113,8 @@ async def write(
         )
     else:
         counted = await _count_in_shards(region, groups, options)
+    if len(groups) == 1 and not refused and not counted.refused:
+        return counted
     errors, answers = [*refused, *counted.refused], counted.answers
     if len(groups) != 1 or refused:
         places = [index for group in groups for index in group.indexes]
@@ -125,7 +129,8 @@ async def _count(
 ) -> Counted:
     """Count entries in this shard; raises as `write`."""
     counts, catalog, given = region.counts, region.queue.state.catalog, groups
-    size, errors = sum(len(group.entries) for group in groups), list[EntryError]()
+    size = sum([len(group.entries) for group in groups])
+    errors: list[EntryError] = []
     try:
         if partial:
             groups, errors = region.rates.take_some(catalog, groups)
@@ -147,8 +152,9 @@ async def _count(
         indexes = {error.index for error in written.refused}
         region.rates.give_back(catalog, groups, indexes)
         errors += written.refused
-    counts.refused += len(errors)
-    counts.rate_limited += sum(error.code == "rate_limited" for error in errors)
+    if errors:
+        counts.refused += len(errors)
+        counts.rate_limited += sum(error.code == "rate_limited" for error in errors)
     counts.accepted += size - len(errors)
     if replicated and len(errors) < size:
         await _wait_replicated(region, receipt, errors)
@@ -172,7 +178,7 @@ async def _count_in_shards(
     region: Region, groups: Sequence[Group], options: WriteOptions
 ) -> Counted:
     """Count entries in the shards of their members."""
-    shards, (media, partial, replicated) = region.shards, options
+    shards, (media, partial, replicated) = region.shards, msgspec.structs.astuple(options)
     parts: dict[int, list[tuple[str, list[Entry], list[int]]]] = {}
     for group in groups:
         of_group: dict[int, tuple[str, list[Entry], list[int]]] = {}
@@ -304,10 +310,7 @@ def _answers(
     receipt: Receipt, group: Group, scores: list[dict[str, int]], notes: Mapping[int, Note]
 ) -> list[EntryAnswer]:
     entries: Sequence[Entry] = group.entries
-    answers = [
-        EntryAnswer(entry.member, by_window)
-        for entry, by_window in zip(entries, scores, strict=True)
-    ]
+    answers = [*map(EntryAnswer, map(_member_of, entries), scores)]
     for place, note in notes.items():
         answer = answers[place]
         if note.late:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import msgspec
 import structlog
 
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
@@ -39,8 +40,7 @@ COUNTED_BESIDE_COST_MIN = 1_000
 COST_PER_S = 20_000  # about how much is done in a second: for Retry-After
 
 
-@dataclass(frozen=True, slots=True)
-class Receipt:
+class Receipt(msgspec.Struct, frozen=True):
     """The answer to an operation, and the durable state that includes it."""
 
     answer: Answer
@@ -61,8 +61,7 @@ class _Lane:
     cost: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiting:
+class _Waiting(msgspec.Struct, frozen=True):
     """A submitted operation that is not answered yet."""
 
     operation: Operation
@@ -120,7 +119,8 @@ class CommitQueue:
             Refused: nothing was stored; `busy` where the queue is full or the agent is stopping.
             Indefinite: the store failed while committing, and this agent ends.
         """
-        self.check_refusing(from_client=operation.from_client)
+        if self.refusing or self.refusing_clients:
+            self.check_refusing(from_client=operation.from_client)
         if isinstance(operation, StoreOperation) and self._readers:
             # It writes the tables on the writer thread, which would wait for a flush.
             with suppress(StoreError):  # the writer meets it, too, and says so

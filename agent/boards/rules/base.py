@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, NoReturn, Protocol, TypeAlias
 
+import msgspec
+
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
@@ -87,8 +89,7 @@ class CountedBoard:
     has_removals: bool = field(default=False, kw_only=True)
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
+class Group(msgspec.Struct, frozen=True):
     """The entries of one request for one board. `indexes` are their places in the request."""
 
     board: str
