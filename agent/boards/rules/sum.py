@@ -310,7 +310,7 @@ class SumCounting:
                 self._slot_is_full()
             updates.append((changed, (score, reached_ms, True, slots, up, up_ms, status)))
             if shown:
-                scores[window] = score if score > 0 else saturated(score)
+                scores[window] = score if score > 0 else saturated(score - amount) + amount
             if effects is not None:
                 effects.append((shape, window, amount, up, up_ms))
         for changed, new in updates:
@@ -341,7 +341,7 @@ class SumCounting:
             new = (score, reached_ms, rose, slots + (held is None), up, up_ms, status)
             updates.append((changed, new, key, down))
             if shown:
-                scores[window] = saturated(score)
+                scores[window] = saturated(score + amount) - amount
             if effects is not None:
                 effects.append((shape, window, -amount, down[0], down[1]))
         for changed, new, key, down in updates:
