@@ -21,9 +21,9 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
-import uvloop
 from aiohttp import web
 
+from agent import event_loop
 from agent.api.history import take_samples
 from agent.api.http.tls_site import TlsSite
 from agent.api.probes import wait_for_leaving_shards
@@ -123,8 +123,7 @@ def run_agent(config: Config, local_shards: Sequence[int]) -> bool:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_run_until_stopped(config, local_shards))
+    return event_loop.run(_run_until_stopped(config, local_shards))
 
 
 async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> bool:

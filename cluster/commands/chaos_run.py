@@ -10,11 +10,11 @@ from random import SystemRandom
 
 import aiohttp
 import click
-import uvloop
 from redis.exceptions import RedisError
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
+from agent import event_loop
 from agent.errors import first_error
 from cluster.chaos import run as story
 from cluster.chaos.faults import available
@@ -111,11 +111,10 @@ def _run(options: Options, console: Console) -> Report:
                 finally:
                     refreshing.cancel()
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        try:
-            return runner.run(whole())
-        except ExceptionGroup as group:
-            raise first_error(group) from group
+    try:
+        return event_loop.run(whole())
+    except ExceptionGroup as group:
+        raise first_error(group) from group
 
 
 def show(report: Report, console: Console) -> None:

@@ -15,11 +15,11 @@ from urllib.parse import quote
 
 import aiohttp
 import click
-import uvloop
 from redis.exceptions import RedisError
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
+from agent import event_loop
 from cluster.checker.actors import LIKES, SIGMA, SIGMAS, UNIQUES
 from cluster.checker.finals import FINALS
 from cluster.checker.scores import COUNTERS, GONE, SUBJECTS, Verdict
@@ -154,8 +154,7 @@ def run(options: Options, console: Console, *, keep: bool = False) -> Result:
         with bar:
             return await story.run(options, bar.console.print, watch, linger, report_check)
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(whole())
+    return event_loop.run(whole())
 
 
 async def _lag(session: aiohttp.ClientSession, url: str) -> int | None:

@@ -47,8 +47,7 @@ def try_ring(folder: Path | None, no_browser: bool) -> None:
 def _run(folder: Path | None, *, browser: bool) -> None:
     from multiprocessing import forkserver
 
-    import uvloop
-
+    from agent import event_loop
     from cluster.local_ring.ring import RingError
     from cluster.small_game import run
 
@@ -62,7 +61,7 @@ def _run(folder: Path | None, *, browser: bool) -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         forkserver.ensure_running()
-        uvloop.run(run(folder, show, click.echo))
+        event_loop.run(run(folder, show, click.echo))
     except (RingError, OSError) as error:
         raise CommandError(str(error)) from None
 

@@ -1,0 +1,72 @@
+"""A connection's descriptor is closed exactly once, however the connection ends."""
+
+import asyncio
+import os
+import socket
+import ssl
+import struct
+from contextlib import suppress
+
+import pytest
+
+from agent import event_loop
+
+
+def is_open(descriptor):
+    with suppress(OSError):
+        return bool(os.fstat(descriptor))
+    return False
+
+
+@pytest.fixture
+def listener():
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        yield listening
+
+
+def connect(sock, *, tls):
+    options = {"ssl": ssl.create_default_context(), "server_hostname": "localhost"} if tls else {}
+    return asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=sock, **options)
+
+
+def test_a_reset_before_the_tls_handshake_does_not_close_another_file(listener, tmp_path):
+    async def scenario(journal):
+        client = socket.create_connection(listener.getsockname())
+        descriptor = client.fileno()
+        with listener.accept()[0] as accepted:
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        with pytest.raises(ConnectionError):
+            await connect(client, tls=True)
+        assert not is_open(descriptor)
+        os.dup2(journal.fileno(), descriptor)  # the next file that is opened gets its number
+        client.close()  # as the garbage collector would
+        assert is_open(descriptor)
+        os.close(descriptor)
+
+    with (tmp_path / "journal").open("wb") as journal:
+        event_loop.run(scenario(journal))
+
+
+@pytest.mark.parametrize("ending", ["close", "cancel", "cancel the handshake"])
+def test_the_transport_closes_its_descriptor(listener, ending):
+    async def scenario():
+        client = socket.create_connection(listener.getsockname())
+        descriptor = client.fileno()
+        connecting = asyncio.ensure_future(connect(client, tls=ending == "cancel the handshake"))
+        if ending == "close":
+            transport, _ = await connecting
+            transport.write(b"hello")
+            transport.close()
+        else:
+            await asyncio.sleep(0 if ending == "cancel" else 0.01)
+            connecting.cancel()
+            await asyncio.wait([connecting])
+        async with asyncio.timeout(30):
+            while is_open(descriptor):  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        assert client.fileno() == -1
+
+    event_loop.run(scenario())
+    if ending == "close":
+        with listener.accept()[0] as accepted:
+            assert accepted.recv(16) == b"hello"
