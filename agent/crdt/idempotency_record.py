@@ -66,7 +66,6 @@ class IdempotencyRecord(NamedTuple):
 EffectParts: TypeAlias = tuple[bytes, str, int, int, int]
 RecordParts: TypeAlias = tuple[int, int, bytes, int, tuple[Effect, ...]]
 
-effect_of: Callable[[EffectParts], Effect] = partial(tuple.__new__, Effect)
 record_of: Callable[[RecordParts], IdempotencyRecord] = partial(tuple.__new__, IdempotencyRecord)
 """From its parts in order, without the cost of a call in Python: for the hot paths."""
 

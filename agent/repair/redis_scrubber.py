@@ -3,7 +3,8 @@
 In each round every window is compared once: its meta, the expiry of its keys, its size, its best
 members, and some random ones. A round takes `projection.patrol_s`, over which the windows are
 spread. After each window the scrubber rests nine times as long as the comparison took, so with very
-many windows a round takes longer. Once a day, at 03:00 UTC, every member is compared.
+many windows a round takes longer. Once a day, at 03:00 UTC, every member is compared. The size of a
+window with many unflushed members is not compared, because counting them is too expensive.
 
 Members and metas that differ are rewritten and compared again; a window with many differences is
 refilled. Each round ends with a sweep that removes keys that belong to no window.
