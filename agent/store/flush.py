@@ -32,13 +32,13 @@ from agent.store.lookup import above
 from agent.store.memtable import Memtable
 from agent.store.runs import drop, sweep
 from agent.store.schema import force_sync, open_flusher, open_reader
-from agent.store.writeback import synced_gradually
+from agent.store.writeback import SyncFailed, synced_gradually
 
 # Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
 # cell leaves at most two rows, so deletion outpaces writes at any load.
 SWEEP_ROWS = 20_000
 REPLAY_BYTES_MAX = 16 * 2**20  # a replay may run in a busy agent, for a snapshot
-DURABLE = b"durable\n"
+DURABLE, SYNC_FAILED = b"durable\n", b"sync failed\n"
 NICE = 5  # so that the agent's own process goes first
 
 
@@ -229,7 +229,7 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
 def main(database: Path, ids: str) -> int:
     """Flush the segments named on standard input, a line a flush.
 
-    The response to each is DURABLE, or an empty line if it failed.
+    The response to each is DURABLE, SYNC_FAILED, or an empty line after any other failure.
 
     Args:
         ids: of the files that the agent has open; see file_ids.
@@ -249,11 +249,17 @@ def main(database: Path, ids: str) -> int:
             told = [opened(Path(name)) for name in json.loads(line)]
             commits = (changes for segment in told for changes in segment.changes())
             response = b"\n"
-            with suppress(sqlite3.Error, StoreError):  # the agent looks at the tables, and tries it
+            try:
                 with synced_gradually(db, reader, *files):
                     flush(db, commits, told[0].boot)
                 response = DURABLE
                 db.execute("PRAGMA shrink_memory")
+            except (sqlite3.Error, StoreError):
+                pass  # the agent checks the tables and retries
+            except SyncFailed:
+                with suppress(OSError):
+                    os.write(sys.stdout.fileno(), SYNC_FAILED)
+                os._exit(1)
             for segment in told:
                 os.close(segment.file)
             sys.stdout.buffer.write(response)

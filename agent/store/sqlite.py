@@ -22,7 +22,7 @@ from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from select import POLLIN, poll
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 
 import structlog
 
@@ -36,7 +36,16 @@ from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.archive import Progress
 from agent.store.finals import keep_or_discard
-from agent.store.flush import DURABLE, SWEEP_ROWS, Merged, end_journal, flush, recover, write
+from agent.store.flush import (
+    DURABLE,
+    SWEEP_ROWS,
+    SYNC_FAILED,
+    Merged,
+    end_journal,
+    flush,
+    recover,
+    write,
+)
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
@@ -56,6 +65,7 @@ from agent.store.schema import (
 )
 from agent.store.snapshot import SqliteSnapshot, view_of
 from agent.store.working_set import load
+from agent.store.writeback import SyncFailed, checked_sync
 
 log = structlog.get_logger("tallyring.store")
 
@@ -77,6 +87,7 @@ RESERVED_S = 1.0  # at most, for an operation to get from `tables_written` to th
 # After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
 # as long.
 VACUUM_TIME_GROWTH = 4
+STORE_FAILED = 2  # the exit code, as for a StoreError
 
 
 class _Sealed(NamedTuple):
@@ -124,6 +135,8 @@ class SqliteStore:
                 self._replay_beside()
                 # The last process' journal is kept until this one has its own.
                 self._trouble, self._former = recover(self._db, path)
+                if len(self._former) > 1:  # it ended during a flush, perhaps by a failed sync
+                    self._sync_unconfirmed()
                 if self._trouble:
                     retired = pack_retirement(Retirement(Cause.BEHIND, self._trouble))
                     self._db.execute("UPDATE state SET burnt = ?, complete = 0", (retired,))
@@ -370,7 +383,7 @@ class SqliteStore:
         """Flush on this thread; from memory, where the journal can't be read."""
         newest, error = sealed[-1].view, "its last record is corrupt"
         if self._flushed_to() >= newest.number:  # by a process that did not confirm its sync
-            force_sync(self._db)
+            self._sync_unconfirmed()
             return
         try:
             flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
@@ -414,9 +427,32 @@ class SqliteStore:
             answers = poll()  # `select` takes no descriptor above 1023, as after many connections
             answers.register(said, POLLIN)
             if answers.poll(FLUSH_S * 1_000):
-                return said.readline() == DURABLE and self._flushed_to() >= number
+                if (response := said.readline()) == SYNC_FAILED:
+                    self._exit_unsynced()
+                return response == DURABLE and self._flushed_to() >= number
             self._flusher.kill()
         return False
+
+    def _sync_unconfirmed(self) -> None:
+        """Make a flush durable whose process did not report success."""
+        try:
+            with checked_sync():
+                force_sync(self._db)
+            with suppress(sqlite3.OperationalError), checked_sync():  # a full disk is tolerated
+                checkpoint(self._db, "RESTART")
+        except SyncFailed:
+            self._exit_unsynced()
+
+    def _exit_unsynced(self) -> NoReturn:
+        """End this process as a crash would; see SyncFailed."""
+        try:
+            hint = "check whether the disk is full or faulty, then restart the agent"
+            log.critical("sync_failed", path=str(self.path), hint=hint)
+            if self._flusher is not None:
+                self._flusher.kill()  # it would otherwise close SQLite last
+                self._flusher.wait()
+        finally:
+            os._exit(STORE_FAILED)
 
     def _end_flusher(self) -> None:
         """Wait until the flushing process has ended, as it does with its input."""

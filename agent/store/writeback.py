@@ -7,6 +7,7 @@ which then have little left to do.
 
 from __future__ import annotations
 
+import errno
 import os
 import sqlite3
 import time
@@ -19,22 +20,47 @@ SLICE_BYTES = 256 * 1024
 KEPT_WAL_BYTES = 512 * 2**20  # for the next flush: freeing and allocating blocks stalls syncs too
 CLEAN_S = 0.000_05  # a slice that takes less had nothing to write
 _WRITE_AND_WAIT = 7  # SYNC_FILE_RANGE_WAIT_BEFORE | _WRITE | _WAIT_AFTER
+_WRITE_ERRORS = frozenset({errno.EIO, errno.ENOSPC, errno.EDQUOT})  # others mean "unsupported"
+
+
+class SyncFailed(Exception):
+    """The disk may have dropped pages of a visible commit, and a later sync would not rewrite them.
+
+    Every process must then exit without closing SQLite, which would delete its log. The next start
+    recovers from that log and the journal.
+    """
+
+
+@contextmanager
+def checked_sync() -> Iterator[None]:
+    """Raise SyncFailed if a sync or a writeback fails inside."""
+    try:
+        yield
+    except OSError as error:
+        raise SyncFailed(error) from error
+    except sqlite3.Error as error:
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_IOERR_FSYNC:
+            raise SyncFailed(error) from error
+        raise
 
 
 def write_out(file: int) -> None:
     """Write a file's dirty pages, using the disk half of the time. Does nothing outside Linux.
 
-    Errors are left to SQLite's next sync.
+    Raises:
+        OSError: the disk did not store some of the pages.
     """
     try:
-        from ctypes import CDLL, c_int64  # noqa: PLC0415 -- some Python builds lack it
+        from ctypes import CDLL, c_int64, get_errno  # noqa: PLC0415 -- some Python builds lack it
 
-        sync_file_range = CDLL(None).sync_file_range
+        sync_file_range = CDLL(None, use_errno=True).sync_file_range
     except (ImportError, OSError, AttributeError):
         return
     for start in range(0, os.fstat(file).st_size, SLICE_BYTES):
         began = time.monotonic()
-        sync_file_range(file, c_int64(start), c_int64(SLICE_BYTES), _WRITE_AND_WAIT)
+        failed = sync_file_range(file, c_int64(start), c_int64(SLICE_BYTES), _WRITE_AND_WAIT)
+        if failed and (code := get_errno()) in _WRITE_ERRORS:
+            raise OSError(code, os.strerror(code))
         if (spent_s := time.monotonic() - began) > CLEAN_S:
             time.sleep(spent_s)
 
@@ -51,6 +77,7 @@ def synced_gradually(
 
     Raises:
         sqlite3.Error: the transactions may be visible without being durable.
+        SyncFailed: see there.
     """
     db.execute("PRAGMA wal_autocheckpoint = 0")
     db.execute(f"PRAGMA journal_size_limit = {KEPT_WAL_BYTES}")
@@ -59,13 +86,14 @@ def synced_gradually(
         yield
     finally:
         db.execute("PRAGMA synchronous = FULL")
-    write_out(wal_file)
-    # SQLite syncs the database once a checkpoint reaches the end of the log. A reader that is one
-    # commit behind makes this one stop just short of that.
-    with reader:
-        reader.execute("BEGIN")
-        reader.execute("SELECT 1 FROM state").fetchall()
-        force_sync(db)
-        checkpoint(db, "PASSIVE")
-    write_out(database_file)
-    checkpoint(db, "RESTART")
+    with checked_sync():
+        write_out(wal_file)
+        # SQLite syncs the database once a checkpoint reaches the end of the log. A reader that is
+        # one commit behind makes this one stop just short of that.
+        with reader:
+            reader.execute("BEGIN")
+            reader.execute("SELECT 1 FROM state").fetchall()
+            force_sync(db)
+            checkpoint(db, "PASSIVE")
+        write_out(database_file)
+        checkpoint(db, "RESTART")
