@@ -33,7 +33,8 @@ RETENTION_S = 3_600
 PERIOD = 12  # one retention period, in multiples of `Scale.seconds`
 WARM_UP_PERIODS, PERIODS = 2, 3
 PROBES_PER_S = 100
-MAINTENANCE_S_MAX = 300.0
+# A timeout. An audit is paced and reads every cell twice, so its duration grows with the board.
+MAINTENANCE_S_PER_PLAYER, MAINTENANCE_S_MIN = 0.003, 300.0
 
 
 @dataclass(slots=True)
@@ -68,13 +69,14 @@ class _Run:
     async def until(self, name: str, finished: Callable[[], Awaitable[bool]]) -> Figure:
         """Measure how long background work takes at full load."""
         began, results = time.monotonic(), 0
-        while time.monotonic() - began <= MAINTENANCE_S_MAX:
+        timeout_s = max(MAINTENANCE_S_MIN, MAINTENANCE_S_PER_PLAYER * self.players)
+        while time.monotonic() - began <= timeout_s:
             results += (await self.drive(1.0)).requests * BATCH
             if await finished():
                 break
         seconds = time.monotonic() - began
         note = f"{results / seconds:,.0f} results/s meanwhile"
-        return Figure(name, "s", (seconds,), Aim(MAINTENANCE_S_MAX, at_least=False), note=note)
+        return Figure(name, "s", (seconds,), Aim(timeout_s, at_least=False), note=note)
 
 
 def _clock_ms(data_dir: Path) -> int:

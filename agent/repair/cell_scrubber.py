@@ -52,7 +52,11 @@ DROP_CELLS = 20  # in one transaction: it reads all cells of each one's member
 
 
 class Walk:
-    """One pass over all cells by pages, alone or with a peer. Read-only."""
+    """One pass over all cells by pages, alone or with a peer. Read-only.
+
+    Of a space that appears after the start, only the first page is read. Key buckets fill faster
+    than a pass reads them, so it would otherwise never reach the boards that follow.
+    """
 
     def __init__(self, readers: Readers, ranges: Ranges, link: PeerConnection | None) -> None:
         self._readers = readers
@@ -61,6 +65,7 @@ class Walk:
         self.done = False
         self.cells = 0
         self._space, self._after = b"", START
+        self._initial_spaces: set[bytes] | None = None
         self._last: tuple[bytes, Position, Position | None] = (b"", START, None)
 
     async def step(self) -> Findings:
@@ -70,6 +75,8 @@ class Walk:
             ExchangeRefused: the peer does not answer; the next call compares the same page.
             StoreError: the file can't be read.
         """
+        if self._initial_spaces is None:
+            self._initial_spaces = set(await self._readers.read(SqliteSnapshot.spaces))
         link, space, after = self.link, self._space, self._after
         log = 0 if link is None else link.log
         page: Page = await self._readers.read(
@@ -79,7 +86,8 @@ class Walk:
         end = page.upto if answer is None else end_of(page, answer)
         self._last = (space, after, end)
         self.cells += len(page.cells)
-        if end is not None:
+        is_new = after == START and page.cells and space not in self._initial_spaces
+        if end is not None and not is_new:
             self._after = end
         else:
             spaces = {page.following, None if answer is None else answer.following} - {None}

@@ -17,7 +17,7 @@ from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
 from agent.errors import ExchangeRefused
-from agent.repair.page_compare import Findings
+from agent.repair.page_compare import PAGE_CELLS, Findings
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from tests.integration.file_damage import cells, edit, sums
@@ -360,6 +360,30 @@ async def test_a_pass_finds_what_the_peer_lacks(tmp_path: Path) -> None:
         assert {pair.there.member for pair in page.lacking if pair.there} == {b"m3"}
         assert not page.damaged
         assert not page.forked
+
+
+async def test_a_pass_ends_while_new_spaces_fill_faster_than_it_reads(tmp_path):
+    """As key buckets do at full load. The next pass reads them whole."""
+    async with running(tmp_path, "eu") as eu:
+        entries = [Entry(f"m{number}", add=1) for number in range(2 * PAGE_CELLS + 1)]
+
+        async def add_space(board):
+            await eu.do(Define(board, Definition(rule="sum")))
+            await eu.do(Write((Group(board, entries, range(len(entries))),)))
+
+        await add_space("b00")
+        walk, steps = eu.cell_scrubber.walk(None), 0
+        while not walk.done:
+            await walk.step()
+            steps += 1
+            assert steps < 40
+            if steps % 2:  # three pages for every two that are read
+                await add_space(f"b{steps:02}")
+        assert walk.cells > len(entries)
+        walk = eu.cell_scrubber.walk(None)
+        while not walk.done:
+            await walk.step()
+        assert walk.cells == eu.queue.cells
 
 
 async def test_hostile_calls_are_refused_and_change_nothing(tmp_path: Path) -> None:
