@@ -76,6 +76,21 @@ class Merge(_FromPeer):
         """The chunk's rows."""
         return self.chunk.rows
 
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """What joining the rows reads."""
+        if self._is_duplicate(batch.state):
+            return ReadSet()
+        return _reads_of(self.received, batch.incs, self.counters)
+
+    def _is_duplicate(self, state: State) -> bool:
+        """Whether the cursor has passed this chunk: a backlog is both pushed and pulled.
+
+        A head is always joined, because its vector may cover rows that a later chunk omitted as
+        superseded. So is a chunk from the start of a log, which does not depend on the cursor.
+        """
+        chunk, reading = self.chunk, state.cursors.get(self.chunk.log)
+        return not chunk.head and reading is not None and 0 < chunk.start < chunk.to <= reading.lsn
+
     def apply(self, batch: WriteBatch) -> Merged:
         """Join the rows, move the cursor, and at the head of the log claim the peer's vector."""
         chunk, state = self.chunk, batch.state
@@ -83,6 +98,8 @@ class Merge(_FromPeer):
         read_to = None if reading is None else reading.lsn
         if state.ring.was_removed(self.peer) or not exchange.contiguous(chunk, read_to):
             return Merged(False, 0)
+        if self._is_duplicate(state):
+            return Merged(True, 0)
         join = Join(batch, self.peer, self.counters).join
         changed = sum([join(row) for row in chunk.rows])
         if (

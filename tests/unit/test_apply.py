@@ -165,6 +165,24 @@ def test_a_head_whose_vector_is_not_known_claims_nothing(agent: Agent) -> None:
     assert agent.committer.state.cursors == {60: Reading("us", 4)}
 
 
+def test_a_chunk_that_was_both_pushed_and_pulled_is_read_once(agent, monkeypatch):
+    row = received(b"M", (3, 0, b""))
+    agent.run(merge([], to=4), merge([row], start=4, to=9))
+    before, load, cells = agent.committer.state, agent.store.load, set()
+    monkeypatch.setattr(agent.store, "load", lambda reads: cells.update(reads.cells) or load(reads))
+    assert agent.run(merge([row], start=4, to=9)).answers == [Merged(True, 0)]
+    assert (cells, agent.committer.state) == (set(), before)
+    agent.run(merge([row], start=4, to=10))
+    assert cells == {row.key}
+
+
+def test_a_late_head_is_joined_before_its_vector_is_claimed(agent):
+    """The chunk that overtook it omitted the row, which a change beyond the cursor superseded."""
+    agent.run(merge([], to=4), merge([], start=4, to=12))
+    agent.run(merge([received(b"M", (3, 0, b""))], start=4, to=9, vv={OTHER: 1}))
+    assert (agent.rows[b"M"].major, agent.committer.state.vv) == (3, {OTHER: 1})
+
+
 def test_a_chunk_behind_a_gap_is_ignored_whole(agent: Agent) -> None:
     agent.run(merge([], to=4))
     before = agent.committer.state
