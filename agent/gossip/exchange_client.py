@@ -135,6 +135,8 @@ class ExchangeClient:
         me, view, times = peers.me(), peers.view(link.log), peers.state.times_at(peers.now_ms())
         number, ring = peers.next_number(), peers.config.ring.name
         dropping, alarms = peers.dropping(), peers.region_alarms()
+        if asyncio.get_running_loop().time() < link.pulls_until:
+            view = replace(view, vv=None)  # nothing is pushed without the peer's vector
 
         def build(snapshot: exchange.LogSnapshot, view: PeerView = view) -> tuple[Request, bytes]:
             request = exchange.build_request(snapshot, me, link.log, view, times, self._limits)

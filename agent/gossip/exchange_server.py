@@ -155,7 +155,10 @@ class ExchangeServer:
         peers.answered(request, reply)
         link = peers.link_of(name)
         if link is not None:
-            link.succeeded(asyncio.get_running_loop().time(), peers.now_ms())
+            now_s = asyncio.get_running_loop().time()
+            link.succeeded(now_s, peers.now_ms())
+            if reply.chunk is not None:
+                link.pulled(reply.chunk, now_s)
         sent, received = len(exchange.rows_in(reply.chunk)), len(exchange.rows_in(push))
         logger.debug("exchange_answered", peer=name, rows_sent=sent, rows_received=received)
         return payload

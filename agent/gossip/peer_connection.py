@@ -15,6 +15,7 @@ from agent.replica.exchange import Boot, Chunk, Cursor
 SUSPECT_S = 5.0
 DOWN_S = 30.0
 DIVERGED_TIMES = 3  # in a row: a write in flight can make states differ once
+PULLING_S = 5.0  # how long a peer that pulls a backlog is expected to continue
 PACE_S = 5.0  # a rate is of the last so many seconds
 PACE_LEAST_S = 0.05  # and of so many at the least
 
@@ -56,6 +57,7 @@ class PeerConnection(Endpoint):
         `Peers.status`.
     clock_offset_ms: its clock minus mine, by the last exchange.
     pace: where I was in its log in the last seconds while I catch up: (time, lsn), oldest first.
+    pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
     """
 
     log: int = 0
@@ -71,6 +73,8 @@ class PeerConnection(Endpoint):
     rows_behind: int | None = None
     cursor: Cursor | None = None
     pace: deque[tuple[float, int]] = field(default_factory=deque)
+    pulled_from: int = 0
+    pulls_until: float = 0.0
     due: asyncio.Event = field(default_factory=asyncio.Event)
     began: float = 0.0
     last_success: float | None = None
@@ -104,6 +108,14 @@ class PeerConnection(Endpoint):
         now = asyncio.get_running_loop().time()
         silent_s = now - (self.began if self.last_success is None else self.last_success)
         return "down" if silent_s > DOWN_S else "suspect" if silent_s > SUSPECT_S else "ok"
+
+    def pulled(self, chunk: Chunk, now: float) -> None:
+        """Note a chunk of my log that it has pulled.
+
+        While it advances through a backlog, a push would only send each chunk a second time.
+        """
+        advances = not chunk.head and chunk.start > self.pulled_from
+        self.pulled_from, self.pulls_until = chunk.start, now + PULLING_S if advances else 0.0
 
     def read(self, chunk: Chunk, now: float) -> None:
         """Note how much of its log is left, and how fast it is read."""

@@ -38,7 +38,7 @@ from agent.replica.exchange import Boot, Chunk, Reading, Request, Sender
 from agent.replica.membership import agent_key
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, CaughtUp, ChangeAgent, Fence
-from tests.integration.gossip_rig import SECRET, Agent, running
+from tests.integration.gossip_rig import SECRET, Agent, running, same_cells
 from tests.waiting import eventually
 
 STRANGER = Sender("stranger", 99, 98, Boot(1, 97))
@@ -66,6 +66,29 @@ async def all_see(agents: list[Agent], member: str, total: int) -> None:
             return await agent.total(member) == total
 
         await eventually(sees)
+
+
+@pytest.mark.parametrize("both_call", [True, False])
+async def test_a_backlog_is_sent_about_once(tmp_path, monkeypatch, both_call):
+    """It is pushed only to a peer that does not pull it."""
+    monkeypatch.setattr(peer_connection, "PULLING_S", 600)
+    members, pack_rows, packed = 1_400, wire.pack_rows, []
+    entries = [Entry(f"m{number}", add=1) for number in range(members)]
+
+    def counting(rows):
+        packed.extend(row for row in rows if row.member.startswith(b"m"))
+        return pack_rows(rows)
+
+    monkeypatch.setattr(wire, "pack_rows", counting)
+    async with (
+        running(tmp_path, "a", calls=both_call) as a,
+        running(tmp_path, "b", [a.url]) as b,
+    ):
+        await eventually(lambda: a.queue.state.ring.peers_of("a") and b.queue.state.caught_up)
+        await b.do(Write((Group("counters", entries, range(members)),)))
+        await eventually(lambda: a.queue.state.vv == b.queue.state.vv)
+        assert await same_cells(a, b)
+    assert members <= len(packed) < 1.5 * members
 
 
 async def test_agents_find_each_other_and_add_up(ring: list[Agent]) -> None:
