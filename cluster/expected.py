@@ -46,6 +46,14 @@ class BoardSpec:
             document["key_retention"] = self.key_retention
         return document
 
+    def shown(self, number: int) -> Any:
+        """The API form of an integer; a board with decimals or columns overrides it."""
+        return number
+
+    def stored(self, score: Any) -> Any:
+        """The integer behind a score of the API; the inverse of `shown`."""
+        return score
+
     @property
     def number_field(self) -> str:
         """Which field of an entry carries its number; `actor` where it has none."""

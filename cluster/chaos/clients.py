@@ -10,20 +10,9 @@ from urllib.parse import quote
 
 import aiohttp
 
-from cluster.chaos.ledger import Key, Ledger, Outcome, Write
-from cluster.expected import BoardSpec
+from cluster.chaos.boards import BESTS, BOARDS, COLUMNS, COUNTERS, DECIMALS, LATEST, POINT, SUMS
+from cluster.chaos.ledger import Key, Ledger, Outcome
 
-COUNTERS = "counters"
-SUMS, BESTS, LATEST = "chaos-sum", "chaos-best", "chaos-latest"
-BOARDS = {
-    spec.name: spec
-    for spec in (
-        BoardSpec(SUMS, "sum", ties="member"),
-        BoardSpec(BESTS, "best", ties="member"),
-        BoardSpec(LATEST, "latest", ties="member"),
-        BoardSpec(COUNTERS, "sum", ties="member"),  # built in
-    )
-}
 REQUEST_S = 2.0  # then a write is in doubt
 THINK_S = (0.005, 0.03)
 UNREACHED_S = 0.1  # after a refused connection
@@ -42,6 +31,41 @@ def outcome_of(status: int, document: Any) -> Outcome:
         return Outcome.OK
     definite = isinstance(document, dict) and document.get("definite") is True
     return Outcome.REFUSED if definite else Outcome.INDEFINITE
+
+
+def entry_outcome(outcome: Outcome, document: Any, index: int) -> Outcome:
+    """Classify one entry of a batch, whose shard can fail although the request succeeds."""
+    if outcome is Outcome.OK:
+        for problem in document.get("refused", ()):
+            if problem["index"] == index:
+                return Outcome.REFUSED if problem["code"] == "not_counted" else Outcome.INDEFINITE
+    return outcome
+
+
+async def _no_retry(
+    sent: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Stop aiohttp from repeating a PUT or DELETE, which would hide an indefinite attempt."""
+    try:
+        return await send(sent)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        raise aiohttp.ClientConnectionError(str(error)) from error
+
+
+async def request(
+    session: aiohttp.ClientSession, method: str, url: str, body: Any = None
+) -> tuple[Outcome, Any]:
+    """Send a write once. Returns its outcome and the response, or None without one."""
+    try:
+        async with session.request(method, url, json=body, middlewares=(_no_retry,)) as response:
+            document = await response.json(content_type=None)
+            return outcome_of(response.status, document), document
+    except aiohttp.ClientConnectorError:
+        return Outcome.REFUSED, None  # nothing was sent
+    except (aiohttp.ClientError, TimeoutError, ValueError):
+        return Outcome.INDEFINITE, None
 
 
 class Client:
@@ -66,6 +90,8 @@ class Client:
             (self._several, 10),
             (self._best, 10),
             (self._latest, 10),
+            (self._decimals, 5),
+            (self._columns, 5),
         ]
         calls, weights = [kind for kind, _ in kinds], [weight for _, weight in kinds]
         timeout = aiohttp.ClientTimeout(total=REQUEST_S)
@@ -87,7 +113,7 @@ class Client:
         return await self._count(self._ledger.key(COUNTERS, "all", "sum"), self._amount())
 
     async def _several(self) -> bool:
-        """One request for two members: it counts for both, or for none."""
+        """One request for two members, which may be on different shards."""
         pair = [
             self._ledger.key(SUMS, f"pair{i}", "sum", owner=self._owner, grows=False)
             for i in range(2)
@@ -107,6 +133,19 @@ class Client:
         key = self._ledger.key(LATEST, "latest", "latest", owner=self._owner)
         return await self._score(key, self._chance.randint(0, SCORE_MAX))
 
+    async def _decimals(self) -> bool:
+        key = self._ledger.key(DECIMALS, "decimals", "sum", grows=False)
+        return await self._add(key, self._amount() * self._chance.choice((1, 1, -1)))
+
+    async def _columns(self) -> bool:
+        key = self._ledger.key(COLUMNS, "columns", "sum", grows=False)
+        difference = self._amount() * self._chance.choice((1, -1))
+        return await self._add(key, self._chance.choice((0, 1, 3)) * POINT + difference)
+
+    async def _add(self, key: Key, amount: int) -> bool:
+        body = {"member": key.member, "add": BOARDS[key.board].shown(amount)}
+        return await self._send([key], [amount], f"/v1/boards/{key.board}/entries", body)
+
     def _amount(self) -> int:
         return self._chance.randint(1, AMOUNT_MAX)
 
@@ -125,27 +164,12 @@ class Client:
         pairs = list(zip(keys, numbers, strict=True))
         writes = [ledger.begin(key, self._agent, number, now()) for key, number in pairs]
         look = ledger.begin_read(self._agent, keys[0])
-        try:
-            async with self._session.post(self._url + path, json=body) as response:
-                document = await response.json(content_type=None)
-                outcome = outcome_of(response.status, document)
-        except aiohttp.ClientConnectorError:
-            _end_all(ledger, keys, writes, Outcome.REFUSED, now())  # nothing was ever sent
-            return False
-        except (aiohttp.ClientError, TimeoutError, ValueError):
-            _end_all(ledger, keys, writes, Outcome.INDEFINITE, now())
-            return True
-        _end_all(ledger, keys, writes, outcome, now())
+        outcome, document = await request(self._session, "POST", self._url + path, body)
+        for index, (key, write) in enumerate(zip(keys, writes, strict=True)):
+            ledger.end(key, write, entry_outcome(outcome, document, index), now())
         if outcome is Outcome.OK and keys[0].board == COUNTERS and keys[0].grows:
             ledger.end_read(look, document["value"])
-        return True
-
-
-def _end_all(
-    ledger: Ledger, keys: list[Key], writes: list[Write], outcome: Outcome, now_s: float
-) -> None:
-    for key, write in zip(keys, writes, strict=True):
-        ledger.end(key, write, outcome, now_s)
+        return outcome is not Outcome.REFUSED or document is not None
 
 
 async def read_on(

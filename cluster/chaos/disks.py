@@ -14,19 +14,23 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
-from agent.crdt.space import BOARDS_SPACE, decode_space
+from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
 from agent.store.flush import replay
 from agent.store.journal import segments
 from agent.store.lock import DATABASE
 from agent.store.token import FILE as TOKEN
-from cluster.chaos.ledger import Cell
+from cluster.chaos.ledger import Cell, Loss
 from cluster.local_ring.agent import LocalAgent
 
 BUSY_S = 10.0
 KINDS = (Kind.UP, Kind.DOWN, Kind.BEST, Kind.LATEST)
 NOT_COPIED = ("valkey", "valkey.port", "tallyring.lock")
 WAL_FILES = (f"{DATABASE}-wal", f"{DATABASE}-shm")
+
+Cells = dict[tuple[int, bytes, bytes, bytes], Value]
+"""The value of each cell, by shard, space, member and slot."""
 
 Majors = dict[Cell, int]
 """The `major` of each cell."""
@@ -35,36 +39,49 @@ Put = Callable[[LocalAgent, Path], None]
 """Puts a copy in the place of what a stopped agent has."""
 
 
-def cells_of(agent: LocalAgent, boards: Collection[str]) -> Majors:
-    """The `major` of every cell of these boards on an agent's disk; empty without a database."""
-    return _cells_in(agent.data_dir / DATABASE, boards)
+def cells_of(agent: LocalAgent) -> Cells:
+    """Every cell on an agent's disk, of all shards; empty without a database."""
+    return copied_cells(agent, agent.data_dir)
 
 
-def copied_cells(copy: Path, boards: Collection[str]) -> Majors:
-    """The same of a copy that `copy_disk` made."""
-    return _cells_in(copy / DATABASE, boards)
+def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
+    """Every cell in a copy that `copy_disk` made."""
+    cells: Cells = {}
+    for shard, folder in enumerate(_shard_folders(agent, copy)):
+        _, rows = _claims_and_rows(folder / DATABASE)
+        cells |= {(shard, *key): value for key, (value, _, _) in rows.items()}
+    return cells
 
 
-def _cells_in(path: Path, boards: Collection[str]) -> Majors:
-    majors: Majors = {}
-    with _reading(path) as file:
-        if file is None:
-            return {}
-        rows = file.execute(
-            "SELECT s.space, c.member, c.slot, c.major"
-            " FROM cells AS c JOIN spaces AS s ON s.id = c.space"
-        )
-        for packed, member, slot, major in rows:
-            space = decode_space(packed)
-            if space is not None and space.board in boards and slot[0] in KINDS:
-                majors[space.board, member.decode(), slot] = major
-    return majors
+def majors_of(cells: Cells) -> Majors:
+    """The `major` of the cells that hold counters and scores."""
+    return {
+        (space.board, member.decode(), slot): value[0]
+        for (_, packed, member, slot), value in cells.items()
+        if slot[0] in KINDS and (space := decode_space(packed)) is not None
+    }
 
 
-def incarnation_on(agent: LocalAgent) -> str:
+def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> Loss:
+    """What is lost with the cells `gone`, given those of all remaining disks."""
+    members = set()
+    for key, value in gone.items():
+        if any(key in other and other[key] >= value for other in others):
+            continue
+        _, packed, member, slot = key
+        if packed == BOARDS_SPACE:
+            members.add((member.decode(), ""))
+        elif packed == MARKS_SPACE:
+            if slot[0] == Kind.CERTIFICATE and (space := decode_space(member)) is not None:
+                members.add((space.board, ""))
+        elif (space := decode_space(packed)) is not None:
+            members.add((space.board, member.decode(errors="replace")))
+    return Loss(agent, at_s, only_on(majors_of(gone), map(majors_of, others)), frozenset(members))
+
+
+def incarnation_on(agent: LocalAgent, shard: int = 0) -> str:
     """The incarnation that a database names as its own, hexadecimal; empty without one."""
-    path = agent.data_dir / DATABASE
-    with _reading(path) as file:
+    with _reading(_shard_folders(agent)[shard] / DATABASE) as file:
         if file is None:
             return ""
         row = file.execute("SELECT inc FROM state").fetchone()
@@ -72,9 +89,8 @@ def incarnation_on(agent: LocalAgent) -> str:
 
 
 def knows(agent: LocalAgent, boards: Collection[str]) -> bool:
-    """Whether an agent's disk has the definitions of these boards."""
-    path = agent.data_dir / DATABASE
-    with _reading(path) as file:
+    """Whether the disk of an agent's first shard has the definitions of these boards."""
+    with _reading(_shard_folders(agent)[0] / DATABASE) as file:
         if file is None:
             return False
         rows = file.execute(
@@ -84,14 +100,26 @@ def knows(agent: LocalAgent, boards: Collection[str]) -> bool:
         return set(boards) <= {member.decode() for (member,) in rows}
 
 
+def _shard_folders(agent: LocalAgent, root: Path | None = None) -> list[Path]:
+    """The folder of each shard in an agent's data folder, or in a copy of it."""
+    root = root or agent.data_dir
+    return [root / database.parent.relative_to(agent.data_dir) for database in agent.databases]
+
+
 def false_claims(agents: Collection[LocalAgent]) -> list[str]:
     """Find writes that an agent's version vector claims and its cells do not have.
 
     A loss begins like this, long before a total is wrong: no peer sends the row again. Disks are
     compared in pairs, whatever has changed between reading one and the other: a claim is for good.
     """
+    names = [agent.name for agent in agents]
+    shards = zip(*(agent.databases for agent in agents), strict=True)
+    return [claim for paths in shards for claim in _false_claims(zip(names, paths, strict=True))]
+
+
+def _false_claims(databases: Iterable[tuple[str, Path]]) -> list[str]:
     claims: list[str] = []
-    read = {agent.name: _claims_and_rows(agent.data_dir / DATABASE) for agent in agents}
+    read = {name: _claims_and_rows(path) for name, path in databases}
     for name, (vv, rows) in read.items():
         for other, (_, theirs) in read.items():
             for key, (value, inc, seq) in theirs.items():
@@ -107,8 +135,7 @@ def false_claims(agents: Collection[LocalAgent]) -> list[str]:
     return claims
 
 
-_Value = tuple[int, int, bytes]
-_Rows = dict[tuple[bytes, bytes, bytes], tuple[_Value, int, int]]
+_Rows = dict[tuple[bytes, bytes, bytes], tuple[Value, int, int]]
 
 
 def _claims_and_rows(path: Path) -> tuple[dict[int, int], _Rows]:
@@ -128,24 +155,26 @@ def _claims_and_rows(path: Path) -> tuple[dict[int, int], _Rows]:
 def copy_disk(agent: LocalAgent, to: Path) -> None:
     """Copy an agent's data folder, with the database as one snapshot."""
     shutil.rmtree(to, ignore_errors=True)
-    to.mkdir(parents=True)
-    for path in agent.data_dir.iterdir():  # the journal first: what is flushed is in the tables
-        if path.is_file() and path.name not in (DATABASE, *WAL_FILES, *NOT_COPIED):
-            with suppress(FileNotFoundError):
-                shutil.copy2(path, to)
-    with (
-        closing(_opened(agent.data_dir / DATABASE)) as source,
-        closing(sqlite3.connect(to / DATABASE)) as target,
-    ):
-        source.backup(target)
+    for folder, copy in zip(_shard_folders(agent), _shard_folders(agent, to), strict=True):
+        copy.mkdir(parents=True)
+        for path in folder.iterdir():  # the journal first: what is flushed is in the tables
+            if path.is_file() and path.name not in (DATABASE, *WAL_FILES, *NOT_COPIED):
+                with suppress(FileNotFoundError):
+                    shutil.copy2(path, copy)
+        with (
+            closing(_opened(folder / DATABASE)) as source,
+            closing(sqlite3.connect(copy / DATABASE)) as target,
+        ):
+            source.backup(target)
 
 
 def put_back(agent: LocalAgent, copy: Path) -> None:
-    """Replace only the database of a stopped agent with a copy, as an operator does."""
-    for path in agent.data_dir.glob(f"{DATABASE}*"):
-        path.unlink()
-    for path in copy.glob(f"{DATABASE}*"):
-        shutil.copy2(path, agent.data_dir)
+    """Replace only the databases of a stopped agent with a copy, as an operator does."""
+    for folder, saved in zip(_shard_folders(agent), _shard_folders(agent, copy), strict=True):
+        for path in folder.glob(f"{DATABASE}*"):
+            path.unlink()
+        for path in saved.glob(f"{DATABASE}*"):
+            shutil.copy2(path, folder)
 
 
 def roll_back(agent: LocalAgent, copy: Path) -> None:
@@ -154,11 +183,12 @@ def roll_back(agent: LocalAgent, copy: Path) -> None:
     The files stay the same ones (the database keeps its inode), so the agent can't see it in the
     folder.
     """
-    for path in agent.data_dir.iterdir():
-        if path.is_file() and path.name not in (DATABASE, *NOT_COPIED):
-            path.unlink()
-    for path in copy.iterdir():
-        shutil.copyfile(path, agent.data_dir / path.name)  # writes into the file that is there
+    for folder, saved in zip(_shard_folders(agent), _shard_folders(agent, copy), strict=True):
+        for path in folder.iterdir():
+            if path.is_file() and path.name not in (DATABASE, *NOT_COPIED):
+                path.unlink()
+        for path in saved.iterdir():
+            shutil.copyfile(path, folder / path.name)  # writes into the file that is there
 
 
 def empty(agent: LocalAgent) -> None:
@@ -173,11 +203,11 @@ def free_bytes(folder: Path) -> int:
 
 
 def lose_token(agent: LocalAgent) -> bool:
-    """Delete the identity token of a stopped agent. Returns whether there was one."""
-    path = agent.data_dir / TOKEN
-    existed = path.exists()
-    path.unlink(missing_ok=True)
-    return existed
+    """Delete the identity tokens of a stopped agent. Returns whether there was one."""
+    tokens = [folder / TOKEN for folder in _shard_folders(agent) if (folder / TOKEN).exists()]
+    for path in tokens:
+        path.unlink()
+    return bool(tokens)
 
 
 def only_on(gone: Majors, others: Iterable[Majors]) -> dict[Cell, tuple[int, int | None]]:

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from agent.config import AgentSection
 from cluster.chaos import disks
-from cluster.chaos.clients import BOARDS, COUNTERS
-from cluster.chaos.ledger import Ledger, Loss
+from cluster.chaos.boards import BOARDS, COUNTERS
+from cluster.chaos.ledger import Ledger
 from cluster.chaos.plan import DAY_MS, Fault, Step
 from cluster.chaos.ranks import RankServer, RankServerError
 from cluster.local_ring.agent import LocalAgent
@@ -61,7 +61,7 @@ class Injector:
         self._copies = copies
         self._parts: dict[tuple[str, str], asyncio.Lock] = {}
         self._one_disk = asyncio.Lock()  # two disks that go back at once would hide what is lost
-        self._cut: set[str] = set()
+        self._cut: dict[str, int] = {}  # by agent, how many of its shards are partitioned
         self.struck: dict[Fault, int] = {}
         self.idle: dict[Fault, int] = {}
         self.now: list[str] = []
@@ -78,6 +78,7 @@ class Injector:
     async def _strike(self, step: Step, say: Callable[[str], None]) -> None:
         make: Mapping[Fault, Callable[[Step], Awaitable[bool]]] = {
             Fault.CUT: self._cut_off,
+            Fault.STAGGER: self._stagger,
             Fault.KILL: self._kill,
             Fault.PAUSE: self._pause,
             Fault.STOP: self._stop,
@@ -108,18 +109,31 @@ class Injector:
                 self.now.remove(name)
 
     async def _cut_off(self, step: Step) -> bool:
+        return await self._partition(step.agent, self._ring[step.agent].shards, step.seconds)
+
+    async def _stagger(self, step: Step) -> bool:
+        """Partition an agent, then reconnect its shards one at a time, from last to first."""
+        shards = self._ring[step.agent].shards
+        effects = [
+            await self._partition(step.agent, count, step.seconds / shards)
+            for count in range(shards, 0, -1)
+        ]
+        return all(effects)
+
+    async def _partition(self, agent: str, shards: int, seconds: float) -> bool:
+        """Partition an agent's first shards; returns whether a connection was rejected."""
         before = self._ring.refused[0]
-        self._cut.add(step.agent)
-        self._ring.cut_off(step.agent)
+        self._cut[agent] = shards
+        self._ring.cut_off(agent, shards=shards)
         try:
-            await asyncio.sleep(step.seconds)
+            await asyncio.sleep(seconds)
             await _until(lambda: self._ring.refused[0] > before)
             return self._ring.refused[0] > before
         finally:
-            self._cut.remove(step.agent)
+            del self._cut[agent]
             self._ring.heal()
-            for name in self._cut:  # others are still cut off
-                self._ring.cut_off(name)
+            for name, count in self._cut.items():  # others are still partitioned
+                self._ring.cut_off(name, shards=count)
 
     async def _kill(self, step: Step) -> bool:
         self._ring.kill(step.agent)
@@ -128,11 +142,11 @@ class Injector:
         return True
 
     async def _pause(self, step: Step) -> bool:
-        process = self._ring[step.agent].process
+        pids = self._ring.pids(step.agent)
         self._ring.pause(step.agent)
         try:
             await asyncio.sleep(step.seconds)
-            return process is not None and _is_stopped(process.pid)
+            return bool(pids) and all(map(_is_stopped, pids))
         finally:
             self._ring.resume(step.agent)
 
@@ -173,7 +187,7 @@ class Injector:
             if not await self._others_know(agent):
                 return False
             await self._end(step)
-            kept = await asyncio.to_thread(disks.copied_cells, copy, BOARDS)
+            kept = await asyncio.to_thread(disks.copied_cells, agent, copy)
             await self._note_loss(agent, kept)
             await asyncio.to_thread(put, agent, copy)
         await self._ring.start(step.agent)
@@ -203,13 +217,13 @@ class Injector:
             await asyncio.sleep(LOOK_S)
         return False
 
-    async def _note_loss(self, agent: LocalAgent, kept: disks.Majors) -> None:
+    async def _note_loss(self, agent: LocalAgent, kept: disks.Cells) -> None:
         """Record which cells only this disk has, before they are taken away."""
         now_s = asyncio.get_running_loop().time()  # what is sent from now on is on no disk yet
         others = [other for other in self._ring.agents.values() if other is not agent]
-        gone = await asyncio.to_thread(disks.cells_of, agent, BOARDS)
-        held = [await asyncio.to_thread(disks.cells_of, other, BOARDS) for other in others]
-        self._ledger.disk_changed(Loss(agent.name, now_s, disks.only_on(gone, [kept, *held])))
+        gone = await asyncio.to_thread(disks.cells_of, agent)
+        held = [await asyncio.to_thread(disks.cells_of, other) for other in others]
+        self._ledger.disk_changed(disks.loss_of(agent.name, now_s, gone, [kept, *held]))
         await self.check_claims(f"before {agent.name}'s disk is changed")
 
     async def check_claims(self, when: str) -> None:

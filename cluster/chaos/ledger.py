@@ -73,11 +73,14 @@ class Loss:
 
     cells: by cell, (its number on the disk that is gone, the greatest on any other disk and on
     the copy that was put back; None where there is none). Numbers are the cells' `major`.
+    members: the board and member of every such cell, of any kind. The member is empty for a board's
+    definition and certificates.
     """
 
     agent: str
     at_s: float
     cells: dict[Cell, tuple[int, int | None]]
+    members: frozenset[tuple[str, str]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,20 +130,24 @@ class Ledger:
         """Record the outcome of a write."""
         write.outcome = outcome
         key.ended_s = now_s
-        self.counts[outcome] += 1
+        self.count(write.agent, outcome)
         match outcome:
             case Outcome.OK:
                 key.ok += write.number
                 key.ok_writes += 1
             case Outcome.REFUSED:
-                self.not_ok[write.agent] = self.not_ok.get(write.agent, 0) + 1
                 if key.rule != "sum":
                     key.writes.remove(write)
             case Outcome.INDEFINITE:
-                self.not_ok[write.agent] = self.not_ok.get(write.agent, 0) + 1
                 key.doubtful.append(write.number)
                 key.closed = True
         key.closed = key.closed or key.ok_writes >= WRITES_MAX
+
+    def count(self, agent: str, outcome: Outcome) -> None:
+        """Count the outcome of a write."""
+        self.counts[outcome] += 1
+        if outcome is not Outcome.OK:
+            self.not_ok[agent] = self.not_ok.get(agent, 0) + 1
 
     def disk_changed(self, loss: Loss) -> None:
         """Record a loss, and close all keys in use: their agent may now show less."""

@@ -21,6 +21,7 @@ class Fault(StrEnum):
     """The kinds of faults; docs/internals/chaos.md says how each is made and what it may lose."""
 
     CUT = "cut"
+    STAGGER = "stagger"
     KILL = "kill"
     PAUSE = "pause"
     STOP = "stop"
@@ -37,6 +38,7 @@ class Fault(StrEnum):
 
 PARTS = {
     Fault.CUT: "links",
+    Fault.STAGGER: "links",
     Fault.FLUSH: "redis",
     Fault.REDIS: "redis",
     Fault.FAILOVER: "redis",
@@ -45,6 +47,7 @@ PARTS = {
 
 LASTS_S = {
     Fault.CUT: (0.5, 4.0),
+    Fault.STAGGER: (4.0, 7.0),
     Fault.KILL: (0.1, 1.5),
     Fault.PAUSE: (0.5, 4.0),
     Fault.STOP: (0.1, 1.0),

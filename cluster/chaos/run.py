@@ -10,32 +10,43 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-from urllib.parse import quote
 
 import aiohttp
 from redis.exceptions import RedisError
 
 from cluster.chaos import disks
-from cluster.chaos.clients import BOARDS, COUNTERS, Client, read_on
+from cluster.chaos.boards import BOARDS, COUNTERS
+from cluster.chaos.clients import Client, read_on
+from cluster.chaos.contests import Contests
 from cluster.chaos.faults import Injector
-from cluster.chaos.judge import Judgement, judge
+from cluster.chaos.finals_judge import Contest, unsettled_final, wrong_finals
+from cluster.chaos.histories import History
+from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
 from cluster.chaos.ledger import Ledger, Outcome
+from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.ranks import RankServer
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
+from cluster.expected_windows import DAY_MS, windows_at
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 
 CONVERGE_S = 90.0
+CERTIFY_S = 30.0  # after convergence
+SHARDS = 2
+UNREADABLE = (aiohttp.ClientError, RedisError, TimeoutError, LookupError, ValueError)
 CLIENTS = 2  # of each region
 PAGE = 1_000
 POLL_S = 0.1
 ANSWER_S = 10.0
-AT_MS = 1_700_000_000_000  # of entries in the expectation; no board here goes by time
 NAMES = ("eu", "us", "ap", "sa", "af", "au", "in", "cn")
 # What was cut off is looked for again soon: a run is short.
-SETTINGS = {"gossip": {"backoff_max_s": 1.0, "interval_s": 0.3}, "projection": {"check_s": 0.5}}
+SETTINGS: dict[str, dict[str, Any]] = {
+    "gossip": {"backoff_max_s": 1.0, "interval_s": 0.3},
+    "projection": {"check_s": 0.5},
+    "keeping": {"interval_s": 0.2, "clock_settle_s": 1.0},
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +64,7 @@ class Options:
     faults: tuple[Fault, ...] = tuple(Fault)
     folder: Path | None = None
     clients: int = CLIENTS
+    shards: int = SHARDS
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -65,17 +77,24 @@ class Options:
         chosen = "" if set(self.faults) == set(Fault) else f" --faults {','.join(self.faults)}"
         return (
             f"tallyring chaos --seed {self.seed} --seconds {self.seconds:g}"
-            f" --regions {self.regions}{chosen}"
+            f" --regions {self.regions} --shards {self.shards}{chosen}"
         )
 
 
 @dataclass(slots=True)
 class Report:
-    """The result of a run."""
+    """The result of a run.
+
+    at_ms: the date of all dated entries outside contests: yesterday, so that no clock precedes it.
+    """
 
     options: Options
     plan: list[Step] = field(default_factory=list)
     ledger: Ledger = field(default_factory=Ledger)
+    at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
+    histories: list[History] = field(default_factory=list)
+    contests: list[Contest] = field(default_factory=list)
+    wrong_finals: list[str] = field(default_factory=list)
     struck: dict[Fault, int] = field(default_factory=dict)
     idle: dict[Fault, int] = field(default_factory=dict)
     judgement: Judgement = field(default_factory=Judgement)
@@ -93,6 +112,7 @@ class Report:
             and self.verdict.equal
             and self.converged_s is not None
             and not self.ledger.wrong_reads
+            and not self.wrong_finals
             and not self.problems
         )
 
@@ -100,6 +120,7 @@ class Report:
     def findings(self) -> list[str]:
         """The first problems of each kind, one sentence each."""
         sentences = [*self.problems, *self.judgement.shown, *self.ledger.shown]
+        sentences += self.wrong_finals[:SHOWN_MAX]
         if self.converged_s is None:
             sentences += self.verdict.shown
         return sentences
@@ -149,13 +170,18 @@ async def run(
         injector = Injector(ring, servers, report.ledger, ring.folder.with_name("copies"))
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
-        await _strike(options, ring, injector, report, say)
-        watched.phase = "healing"
-        say("all faults have ended; waiting for the regions to converge")
-        report.struck, report.idle = injector.struck, injector.idle
-        report.problems += injector.problems
-        await _revive(ring, report)
-        await _judge(ring, report)
+        urls = {name: agent.urls for name, agent in ring.agents.items()}
+        contests = Contests(report.ledger, urls, options.seed)
+        report.contests = contests.all
+        async with contests.watching():
+            await _strike(ring, injector, contests, report, say)
+            watched.phase = "healing"
+            say("all faults have ended; waiting for the regions to converge")
+            report.struck, report.idle = injector.struck, injector.idle
+            report.problems += injector.problems
+            await _revive(ring, report)
+            await _judge(ring, report)
+        await _judge_finals(contests, report)
         false = await asyncio.to_thread(disks.false_claims, ring.agents.values())
         report.problems += [f"{len(false)} claimed writes are missing: {false[0]}"] if false else []
     report.seconds = time.monotonic() - began_s
@@ -169,25 +195,34 @@ async def _started(
     folder = options.folder
     if folder is None:
         folder = Path(parts.enter_context(TemporaryDirectory(prefix="tallyring-chaos-")))
-    ring = LocalRing(options.names, folder=folder / "ring", links=True, settings=SETTINGS)
+    settings = SETTINGS | {"ring": {"shards": options.shards}}
+    ring = LocalRing(options.names, folder=folder / "ring", links=True, settings=settings)
     servers = {name: RankServer(folder / "redis" / name) for name in options.names}
     for name, server in servers.items():
         parts.push_async_callback(server.stop)
         await server.start()
         ring.use_redis(name, server.url)
     await parts.enter_async_context(ring)
+    for name in options.names:  # an agent that is wiped must know that it has peers
+        seeds = [agent.advertise for agent in ring.agents.values() if agent.name != name]
+        ring.change(name, "ring", "seeds", seeds)
     return ring, servers
 
 
 async def _strike(
-    options: Options,
     ring: LocalRing,
     injector: Injector,
+    contests: Contests,
     report: Report,
     say: Callable[[str], None],
 ) -> None:
     """Write and read at every agent while the plan's faults are injected."""
-    ended = False
+    options, ended = report.options, False
+    urls = {name: agent.url for name, agent in ring.agents.items()}
+    operators = [
+        Operator(report.ledger, urls, number, options.seed, report.at_ms)
+        for number in range(options.regions)
+    ]
 
     def until() -> bool:
         return ended
@@ -199,11 +234,15 @@ async def _strike(
                 client = Client(report.ledger, agent.name, agent.url, number, options.seed)
                 group.create_task(client.run(until))
             group.create_task(read_on(report.ledger, agent.name, agent.url, options.seed, until))
+        for operator in operators:
+            group.create_task(operator.run(until))
+        group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
             await asyncio.sleep(began_s + options.seconds - time.monotonic())
         finally:
             ended = True
+    report.histories = [history for operator in operators for history in operator.histories]
 
 
 async def _revive(ring: LocalRing, report: Report) -> None:
@@ -237,90 +276,109 @@ async def _judge(ring: LocalRing, report: Report) -> None:
             try:
                 why = await _unsettled(session, agents)
                 if not why:
-                    values = await _scores(session, agents[0])
+                    values = await _scores(session, agents[0], report.at_ms)
                     report.verdict = await check_everything(
-                        ring.agents.values(), _expectation(values)
+                        ring.agents.values(), _expectation(values, report.at_ms)
                     )
                     if report.verdict.equal:
                         report.converged_s = time.monotonic() - ended_s
-            except (aiohttp.ClientError, RedisError, TimeoutError, LookupError) as error:
+            except UNREADABLE as error:
                 why = f"{type(error).__name__}: {error}"
             await asyncio.sleep(POLL_S)
         if report.converged_s is None:
             report.problems.append(f"the regions did not converge in {CONVERGE_S:.0f} s: {why}")
-            judged, values = await _what_is_shown(session, agents)
+            judged, values = await _what_is_shown(session, agents, report.at_ms)
         for agent in agents:
             report.alarms |= await _alarms(session, agent)
     if not values:
         report.problems.append("no region shows all boards: totals were not verified")
         return
-    cells = await asyncio.to_thread(disks.cells_of, judged, BOARDS)
-    incs = {await asyncio.to_thread(disks.incarnation_on, agent) for agent in agents}
-    report.judgement = judge(report.ledger, values, cells, incs)
+    cells = disks.majors_of(await asyncio.to_thread(disks.cells_of, judged))
+    incs = {
+        await asyncio.to_thread(disks.incarnation_on, agent, shard)
+        for agent in agents
+        for shard in range(agent.shards)
+    }
+    report.judgement = await asyncio.to_thread(
+        judge, report.ledger, values, cells, incs, report.histories
+    )
+
+
+async def _judge_finals(contests: Contests, report: Report) -> None:
+    """Wait for the remaining certifications, then check everything that was ever served."""
+    losses, unsettled = report.ledger.losses, contests.all
+    deadline_s = time.monotonic() + (0 if report.converged_s is None else CERTIFY_S)
+    while True:
+        await contests.read_last(unsettled)
+        unsettled = [contest for contest in unsettled if unsettled_final(contest, losses)]
+        if not unsettled or time.monotonic() > deadline_s:
+            break
+        await asyncio.sleep(POLL_S)
+    report.wrong_finals = [
+        *(text for contest in contests.all for text in wrong_finals(contest, losses)),
+        *(unsettled_final(contest, losses) for contest in unsettled),
+    ]
 
 
 async def _unsettled(session: aiohttp.ClientSession, agents: list[LocalAgent]) -> str:
     """Say which agent is not ready or behind; empty when none is."""
     for agent in agents:
-        async with session.get(f"{agent.url}/readyz?for=ranks") as response:
-            if response.status != 200:
-                return f"{agent.name} is not ready: {(await response.json())['reasons']}"
-        status = await _get(session, f"{agent.url}/v1/ring")
-        for member in status["members"]:
-            contact = member["contact"]
-            if member["name"] != agent.name and (contact is None or contact["rows_behind"] != 0):
-                return f"{member['name']} lacks rows of {agent.name}: {contact}"
+        for shard, url in enumerate(agent.urls):
+            async with session.get(f"{url}/readyz?for=ranks") as response:
+                if response.status != 200:
+                    return f"{agent.name} is not ready: {(await response.json())['reasons']}"
+            status = await _get(session, f"{url}/v1/ring?shard={shard}")
+            for member in status["members"]:
+                contact = member["contact"]
+                behind = contact is None or contact["rows_behind"] != 0
+                if member["name"] != agent.name and behind:
+                    return f"{member['name']} lacks rows of {agent.name}, shard {shard}: {contact}"
     return ""
 
 
-async def _scores(session: aiohttp.ClientSession, agent: LocalAgent) -> dict[tuple[str, str], int]:
-    """All scores that one agent shows, by board and member.
+async def _scores(
+    session: aiohttp.ClientSession, agent: LocalAgent, at_ms: int
+) -> dict[tuple[str, str], int]:
+    """All scores that one agent shows in the windows of `at_ms`, by board and member.
 
     Raises:
         LookupError: a board is not served.
     """
     scores: dict[tuple[str, str], int] = {}
-    for board in BOARDS:
-        page = await _whole(session, f"{agent.url}/v1/boards/{quote(board)}/entries")
-        if page is None:
-            raise LookupError(f"{agent.name} does not serve {board}")
-        scores |= {(board, member): score for member, score in page.items()}
+    for board, spec in BOARDS.items():
+        (window,) = windows_at(spec.windows, at_ms)
+        first = f"{agent.url}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
+        url: str | None = first
+        while url is not None:
+            page = await _get(session, url)
+            if page is None:
+                raise LookupError(f"{agent.name} does not serve {board}")
+            scores |= {(board, row["member"]): spec.stored(row["score"]) for row in page["entries"]}
+            url = page["next"] and f"{first}&cursor={page['next']}"
     return scores
 
 
 async def _what_is_shown(
-    session: aiohttp.ClientSession, agents: list[LocalAgent]
+    session: aiohttp.ClientSession, agents: list[LocalAgent], at_ms: int
 ) -> tuple[LocalAgent, dict[tuple[str, str], int]]:
     """The first agent that serves all boards, with its scores; no scores where none does."""
     for agent in agents:
-        with suppress(aiohttp.ClientError, TimeoutError, LookupError):
-            return agent, await _scores(session, agent)
+        with suppress(*UNREADABLE):
+            return agent, await _scores(session, agent, at_ms)
     return agents[0], {}
-
-
-async def _whole(session: aiohttp.ClientSession, url: str) -> dict[str, int] | None:
-    scores: dict[str, int] = {}
-    offset = 0
-    while True:
-        page = await _get(session, f"{url}?offset={offset}&limit={PAGE}")
-        if page is None:
-            return None
-        scores |= {line["member"]: line["score"] for line in page["entries"]}
-        offset += len(page["entries"])
-        if len(page["entries"]) < PAGE:
-            return scores
 
 
 async def _alarms(session: aiohttp.ClientSession, agent: LocalAgent) -> dict[str, float]:
     """An agent's invariant violations since its last start, by `AGENT ALARM`."""
     counts: dict[str, float] = {}
-    with suppress(aiohttp.ClientError, TimeoutError):
-        async with session.get(f"{agent.url}/metrics") as response:
-            for line in (await response.text()).splitlines():
-                name, _, number = line.rpartition(" ")
-                if name.startswith("tallyring_alarms_total{") and float(number):
-                    alarm = name.split('"')[1]
-                    counts[f"{agent.name} {alarm}"] = float(number)
+    for url in agent.urls:
+        with suppress(aiohttp.ClientError, TimeoutError):
+            async with session.get(f"{url}/metrics") as response:
+                for line in (await response.text()).splitlines():
+                    name, _, number = line.rpartition(" ")
+                    if name.startswith("tallyring_alarms_total{") and float(number):
+                        alarm = agent.name + " " + name.split('"')[1]
+                        counts[alarm] = counts.get(alarm, 0) + float(number)
     return counts
 
 
@@ -330,11 +388,11 @@ async def _get(session: aiohttp.ClientSession, url: str) -> Any:
         return await response.json() if response.status == 200 else None
 
 
-def _expectation(values: Mapping[tuple[str, str], int]) -> Expectation:
+def _expectation(values: Mapping[tuple[str, str], int], at_ms: int) -> Expectation:
     """Expect in every region the scores that one region shows."""
     expected = Expectation(BOARDS)
     for (board, member), score in values.items():
-        expected.count(Entry(board, member, score, AT_MS))
+        expected.count(Entry(board, member, score, at_ms))
         if board == COUNTERS:
             expected.count_counter(member, score)
     return expected
@@ -348,6 +406,7 @@ def document(report: Report) -> dict[str, Any]:
         "command": report.options.command,
         "seed": report.options.seed,
         "regions": list(report.options.names),
+        "shards": report.options.shards,
         "seconds": round(report.seconds, 1),
         "faults": {str(fault): count for fault, count in sorted(report.struck.items())},
         "faults_without_effect": {str(f): count for f, count in sorted(report.idle.items())},
@@ -359,6 +418,14 @@ def document(report: Report) -> dict[str, Any]:
         "doubled": judgement.doubled,
         "impossible": judgement.other,
         "wrong_reads": ledger.wrong_reads,
+        "histories": len(report.histories),
+        "finals": {
+            "contests": len(report.contests),
+            "certified": sum(bool(contest.served) for contest in report.contests),
+            "reset_or_retired": sum(bool(contest.ending) for contest in report.contests),
+            "reads": sum(contest.reads for contest in report.contests),
+            "wrong": len(report.wrong_finals),
+        },
         "lost_with_right": {
             "disks": len(ledger.losses),
             "cells": sum(len(loss.cells) for loss in ledger.losses),

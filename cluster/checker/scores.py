@@ -175,7 +175,7 @@ def place_of(spec: BoardSpec, answer: dict[str, Any], window: Window = ALL) -> P
     if spec.tie_bits and answer.get("reached_at"):
         moment = datetime.fromisoformat(answer["reached_at"])
         tick = spec.tick_of((moment - _EPOCH) // timedelta(milliseconds=1), window)
-    return Place(answer["rank"], answer["member"], answer["score"], tick)
+    return Place(answer["rank"], answer["member"], spec.stored(answer["score"]), tick)
 
 
 class _RegionCheck:
@@ -201,11 +201,14 @@ class _RegionCheck:
         base = f"{self._region.url}/v1/boards/{quote(spec.name, safe='')}/entries"
         of = f"window={quote(window.id)}"
         seen: list[Place] = []
+        start = "offset=0"
         while True:
-            page = await fetch(self._session, f"{base}?{of}&offset={len(seen)}&limit={PAGE}")
+            page = await fetch(self._session, f"{base}?{of}&{start}&limit={PAGE}")
             seen += [place_of(spec, line, window) for line in page["entries"]]
-            if len(page["entries"]) < PAGE:
+            if len(page["entries"]) < PAGE or page["next"] is None:
                 break
+            # On a sharded ring, `offset` reaches only the top 10,000.
+            start = f"cursor={page['next']}" if self._region.shards > 1 else f"offset={len(seen)}"
         compare_board(f"{self._region.name} api {where}", expected, seen, verdict)
         singles = SINGLES_MAX if window.name == "all" else 1
         for want in expected[:: max(1, -(-len(expected) // singles))]:

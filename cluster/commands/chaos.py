@@ -28,6 +28,13 @@ REGIONS_MAX = 8
     type=click.IntRange(2, REGIONS_MAX),
     help="Number of regions.",
 )
+@click.option(
+    "--shards",
+    default="2",
+    show_default=True,
+    type=click.Choice(["1", "2", "4", "8"]),
+    help="Number of shards per region.",
+)
 @click.option("--faults", "chosen", help="Comma-separated faults to inject. Default: all.")
 @click.option(
     "--keep",
@@ -42,14 +49,16 @@ def chaos(
     seed: int | None,
     seconds: float,
     regions: int,
+    shards: str,
     chosen: str | None,
     folder: Path | None,
     as_json: bool,
 ) -> None:
     """Inject faults into a local ring under continuous writes, then verify every total.
 
-    Exits with 0 only if no acknowledged write was lost or counted twice and every agent recovered.
+    Exits with 0 only if no acknowledged write was lost or counted twice, all final standings that
+    were served were right, and every agent recovered.
     """
     from cluster.commands.chaos_run import run_chaos
 
-    run_chaos(seed, seconds, regions, chosen, folder, as_json=as_json)
+    run_chaos(seed, seconds, regions, int(shards), chosen, folder, as_json=as_json)

@@ -33,6 +33,7 @@ def run_chaos(
     seed: int | None,
     seconds: float,
     regions: int,
+    shards: int,
     chosen: str | None,
     folder: Path | None,
     *,
@@ -42,7 +43,7 @@ def run_chaos(
     if folder is not None and folder.exists() and any(folder.iterdir()):
         raise CommandError(f"--keep: {folder} is not empty")
     seed = SystemRandom().randrange(SEEDS) if seed is None else seed
-    options = Options(seed, seconds, regions, _faults(chosen), folder)
+    options = Options(seed, seconds, regions, _faults(chosen), folder, shards=shards)
     console = Console(stderr=as_json)
     try:
         report = _run(options, console)
@@ -147,6 +148,13 @@ def show(report: Report, console: Console) -> None:
         " wiped before replication",
     )
     made.add_row("reads", f"{ledger.reads:,}, {ledger.wrong_reads:,} wrong")
+    finals = story.document(report)["finals"]
+    made.add_row(
+        "final standings",
+        f"{finals['certified']:,} of {plural(finals['contests'], 'contest')} certified,"
+        f" {finals['reset_or_retired']:,} reset or retired; {plural(finals['reads'], 'read')},"
+        f" {plural(finals['wrong'], 'problem')}",
+    )
     equal = "never" if report.converged_s is None else f"{report.converged_s:.1f} s"
     made.add_row("converged after", equal)
     if report.alarms:

@@ -193,11 +193,11 @@ class LocalRing:
 
     def pause(self, name: str) -> None:
         """Suspend an agent with SIGSTOP; its connections stay open."""
-        self._signal(name, signal.SIGSTOP)
+        self._signal_all(name, signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
         """Resume a suspended agent with SIGCONT."""
-        self._signal(name, signal.SIGCONT)
+        self._signal_all(name, signal.SIGCONT)
 
     def set_clock_right(self, name: str) -> None:
         """End the shift of an agent's clock (`agent.clock_shift_ms`) while it runs."""
@@ -208,11 +208,19 @@ class LocalRing:
 
         Linux only (`prlimit`): writes beyond fail, and go through again once the limit is lifted.
         """
-        process = self.agents[name].process
-        assert process is not None, f"{name} does not run"
-        _, hard = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
-        limit = hard if size is None else size
-        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (limit, hard))
+        for pid in self.pids(name):
+            with suppress(ProcessLookupError):
+                _, hard = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+                resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size is None else size, hard))
+
+    def pids(self, name: str) -> list[int]:
+        """The process of a running agent and, if it supervises shards, theirs (Linux only)."""
+        agent = self.agents[name]
+        assert agent.process is not None, f"{name} does not run"
+        pid = agent.process.pid
+        if agent.process.returncode is not None:
+            return []
+        return [pid, *_children(pid)] if agent.shards > 1 else [pid]
 
     def use_redis(self, name: str, url: str) -> None:
         """Set the Redis of an agent that is added later, instead of an embedded Valkey."""
@@ -223,6 +231,11 @@ class LocalRing:
         agent = self.agents[name]
         agent.settings.setdefault(section, {})[field] = value
         agent.write_config()
+
+    def _signal_all(self, name: str, number: signal.Signals) -> None:
+        for pid in self.pids(name):
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
 
     def _signal(self, name: str, number: signal.Signals) -> None:
         process = self.agents[name].process
@@ -275,13 +288,17 @@ class LocalRing:
             except TimeoutError:
                 raise RingError(f"not every agent knew the boards after {READY_S:.0f} s") from None
 
-    def cut_off(self, *names: str) -> None:
-        """Partition these agents from all others; their clients and Redis stay connected."""
+    def cut_off(self, *names: str, shards: int | None = None) -> None:
+        """Partition these agents from all others; their clients and Redis stay connected.
+
+        `shards` limits it to the first so many. A later shard cannot be partitioned alone, because
+        its peers would reach it through the port of shard 0.
+        """
         inside = [self.agents[name].source for name in names]
         outside = [agent.source for agent in self.agents.values() if agent.name not in names]
         for agent in self.agents.values():
             assert agent.proxies, "a ring without links can't be cut"
-            for proxy in agent.proxies:
+            for proxy in agent.proxies[:shards]:
                 if not agent.source or names == (agent.name,):
                     proxy.cut()  # also from agents that are added later
                 else:
@@ -338,6 +355,15 @@ class LocalRing:
 async def _is_known(session: aiohttp.ClientSession, url: str) -> bool:
     async with session.get(url) as response:
         return response.status == 200
+
+
+def _children(parent: int) -> list[int]:
+    children = []
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            if int(stat.read_text().rpartition(")")[2].split()[1]) == parent:
+                children.append(int(stat.parent.name))
+    return children
 
 
 def _wait_unlocked(folder: Path) -> None:

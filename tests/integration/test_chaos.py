@@ -13,12 +13,14 @@ SEED, SECONDS = 28, 20.0
 @pytest.mark.timeout(300)  # on a busy machine agents take long to start, and there are many starts
 @pytest.mark.usefixtures("production_deadlines")
 async def test_nothing_acknowledged_is_lost_or_doubled_under_chaos() -> None:
-    options = Options(SEED, SECONDS, 3, tuple(available()))
+    options = Options(SEED, SECONDS, 3, tuple(available()), shards=1)
     report = await run(options)
     assert not report.findings, "\n".join([*report.findings, options.command])
     assert report.right
     assert report.judgement.acknowledged > 0
     assert report.ledger.reads > 0
+    assert any(history.operations for history in report.histories)
+    assert any(contest.entries for contest in report.contests)
     planned = {step.fault for step in report.plan}
     assert planned == set(available())
     assert set(report.struck) | set(report.idle) == planned

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
-from cluster.chaos.clients import BESTS, COUNTERS, LATEST, outcome_of
+from cluster.chaos.boards import BESTS, COUNTERS, LATEST
+from cluster.chaos.clients import outcome_of
 from cluster.chaos.disks import only_on
 from cluster.chaos.judge import Judgement, judge, reachable
 from cluster.chaos.ledger import WRITES_MAX, Key, Ledger, Loss, Outcome
