@@ -14,10 +14,10 @@ groups:
         expr: min without (shard) (tallyring_tls_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
       - alert: TallyringRefusesWrites
-        expr: tallyring_alarm_raised{alarm="writes"} == 1
+        expr: tallyring_alarm_raised{alarm=~"writes|keys_full"} == 1
         labels: {severity: critical}
       - alert: TallyringAlarm
-        expr: tallyring_alarm_raised{alarm!="writes"} == 1
+        expr: tallyring_alarm_raised{alarm!~"writes|keys_full|keys_high"} == 1
         for: 1m
         labels: {severity: warning}
       - alert: TallyringErrors
@@ -67,7 +67,7 @@ groups:
         for: 1h
         labels: {severity: warning}
       - alert: TallyringKeysMany
-        expr: tallyring_facts > 25000000 # half of agent.facts_max
+        expr: tallyring_facts / tallyring_facts_max >= 0.7
         labels: {severity: warning}
       - alert: TallyringScoresClamped
         expr: increase(tallyring_projection_clamped_total[1h]) > 0

@@ -11,6 +11,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import get_args
 
+from agent.api.capacity import capacity_alarms
 from agent.api.services import Services
 from agent.boards.due_marks import closed_early
 from agent.entry import rfc3339
@@ -108,7 +109,7 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             " shedding rank reads; entries are still accepted. Add shards or machines"
         )
     sentences.update(services.projector.alarms().items())
-    return sentences | _of_memory(services.projector.memory, who)
+    return sentences | capacity_alarms(services, who) | _of_memory(services.projector.memory, who)
 
 
 def _of_ring(services: Services) -> dict[AlarmName, str]:

@@ -88,7 +88,8 @@ def unknown_names(text: str) -> Iterator[str]:
     """Metrics, alarms and routes in expressions that the agent does not have."""
     text = text.replace('\\"', '"')
     yield from set(re.findall(r"\btallyring_\w+", text)) - real_metrics()
-    yield from set(re.findall(r'alarm!?="(\w+)"', text)) - set(get_args(AlarmName))
+    for alarms in re.findall(r'alarm[!=~]+"([\w|]+)"', text):
+        yield from set(alarms.split("|")) - set(get_args(AlarmName))
     paths = [route.path for route in ROUTES]
     for operator, path in re.findall(r'route([!=][=~]?)"([^"]+)"', text):
         pattern = path.replace("{", r"\{") if "~" in operator else re.escape(path)
@@ -105,7 +106,7 @@ def test_alerts_and_dashboard_ask_for_what_there_is(name: str) -> None:
     ("name", "right", "mistake"),
     [
         ("deploy/alerts.yml", "tallyring_facts", "tallyring_keys"),
-        ("deploy/alerts.yml", '="writes"', '="write"'),
+        ("deploy/alerts.yml", '"writes|', '"write|'),
         ("deploy/alerts.yml", ")?entries", ")?entry"),
         ("deploy/grafana.json", "/v1/peer.*|/v1/shard/.*", "/v1/peers"),
     ],
