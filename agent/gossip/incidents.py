@@ -16,6 +16,8 @@ HOUR_S = 3_600.0
 
 AlarmName: TypeAlias = Literal[
     "writes",
+    "keys_high",
+    "keys_full",
     "ranks",
     "removed",
     "last_to_leave",
