@@ -87,13 +87,13 @@ class ActorsAnswer(WindowAnswer):
     next: str | None
 
 
-@Route("PUT", _ACTOR, "write", query=(AT, ACK), codes=ACTOR_CODES, shard="member")
+@Route("PUT", _ACTOR, "submit", query=(AT, ACK), codes=ACTOR_CODES, shard="member")
 async def put_actor(call: Call) -> ActorChange:
     """Add an actor to a member of a `distinct` board."""
     return await _write(call, present=True)
 
 
-@Route("DELETE", _ACTOR, "write", query=(AT, ACK), codes=ACTOR_CODES, shard="member")
+@Route("DELETE", _ACTOR, "submit", query=(AT, ACK), codes=ACTOR_CODES, shard="member")
 async def delete_actor(call: Call) -> ActorChange:
     """Remove an actor from a member of a `distinct` board."""
     return await _write(call, present=False)

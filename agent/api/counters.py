@@ -79,7 +79,7 @@ _amount: Decoder[int | float] = Decoder(int | float)  # type: ignore[arg-type]
 @Route(
     "POST",
     "/v1/counters/{name}",
-    "write",
+    "submit",
     (CounterAdd,),
     query=(ACK,),
     codes=("out_of_range", *KEY_CODES, *ACK_CODES),
@@ -125,7 +125,7 @@ async def read_counter(call: Call) -> CounterAnswer:
 @Route(
     "POST",
     "/v1/counters",
-    "write",
+    "submit",
     (CounterBatch,),
     query=(ACK, PARTIAL),
     codes=("out_of_range", "member_erased", "not_counted", *ACK_CODES),

@@ -87,7 +87,7 @@ _board_entry_batch: Decoder[BoardEntryBatch] = Decoder(BoardEntryBatch)
 @Route(
     "POST",
     "/v1/boards/{board}/entries",
-    "write",
+    "submit",
     (Entry, EntryBatch),
     query=(RANK, RANK_WINDOW, ACK, PARTIAL),
     codes=(*WRITE_CODES, "unknown_window"),
@@ -121,7 +121,7 @@ async def write_entries(call: Call) -> WriteAnswer:
 @Route(
     "POST",
     "/v1/entries",
-    "write",
+    "submit",
     (BoardEntryBatch,),
     query=(ACK, PARTIAL),
     codes=WRITE_CODES,

@@ -189,7 +189,8 @@ def _log_failure(
 
 def _target(route: Route, counts: Counts) -> _Target:
     of_ring = route.boards == "all" and "{board}" not in route.path
-    durations = Durations("" if of_ring else route.scope or "")
+    load = "write" if route.scope == "submit" else route.scope or ""
+    durations = Durations("" if of_ring else load)
     if route.media != EVENT_STREAM:  # a stream lasts as long as its client listens
         counts.durations[route.method, route.path] = durations
     return _Target(route, route.defaults(), counts.of(route.path), durations)

@@ -11,13 +11,13 @@ import click
 
 from cluster.commands.terminal import CommandError
 
-SCOPES = ("read", "write", "admin")
+SCOPES = ("read", "submit", "write", "admin")
 NAME_CHARACTERS_MAX = 64
 TOKEN_BYTES = 32
 GLOB = re.compile(r"[a-z0-9._*?\[\]!-]{1,64}")
 
 
-@click.command(epilog="Example: tallyring token game-eu --scope read --scope write >> tokens.toml")
+@click.command(epilog="Example: tallyring token game-eu --scope read --scope submit >> tokens.toml")
 @click.argument("name")
 @click.option(
     "--scope",

@@ -48,6 +48,7 @@ TOKENS = (
     token("boss", "read write admin")
     + token("reader", "read")
     + token("writer", "write")
+    + token("game", "submit")
     + token("season", "read write", "season-*")
     + token("eu", "read write admin", "eu-*")
 )
@@ -62,8 +63,8 @@ async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
     async with running_api(
         folder, clock=clock, origins=origins, tokens_file="tokens.toml"
     ) as running:
-        for board in ("season-1", "other"):
-            answer = await call(running, "boss", "PUT", f"/v1/boards/{board}", {"rule": "sum"})
+        for board, rule in (("season-1", "sum"), ("other", "sum"), ("likes", "distinct")):
+            answer = await call(running, "boss", "PUT", f"/v1/boards/{board}", {"rule": rule})
             assert answer.status == 200
         yield running
 
@@ -92,6 +93,15 @@ ADD = {"member": "m", "add": 1}
         ("writer", "POST", "/v1/boards/other/reset", None, 403),
         ("writer", "DELETE", "/v1/boards/other", None, 403),
         ("writer", "POST", "/v1/clock", {"now": START_MS + 1}, 403),
+        ("writer", "DELETE", "/v1/boards/other/entries/nobody", None, 200),
+        ("game", "DELETE", "/v1/boards/other/entries/nobody", None, 403),
+        ("game", "GET", "/v1/counters/x", None, 403),
+        ("game", "POST", "/v1/counters/x", {"by": 1}, 200),
+        ("game", "POST", "/v1/counters", {"x": 1}, 200),
+        ("game", "POST", "/v1/boards/season-1/entries", ADD, 200),
+        ("game", "POST", "/v1/entries", {"entries": [ADD | {"board": "season-1"}]}, 200),
+        ("game", "PUT", "/v1/boards/likes/actors/post/ann", None, 200),
+        ("game", "DELETE", "/v1/boards/likes/actors/post/ann", None, 200),
         ("season", "POST", "/v1/boards/season-1/entries", ADD, 200),
         ("season", "POST", "/v1/boards/other/entries", ADD, 403),
         ("season", "GET", "/v1/boards/other", None, 403),

@@ -104,7 +104,8 @@ def _access(route: Route) -> str:
     if route.scope is None:
         return "No token required."
     all_boards = route.boards == "all" and "{board}" not in route.path
-    return f"Scope: `{route.scope}`{' for all boards' if all_boards else ''}."
+    scope = "`submit` or `write`" if route.scope == "submit" else f"`{route.scope}`"
+    return f"Scope: {scope}{' for all boards' if all_boards else ''}."
 
 
 def _parameter(query: Query) -> tuple[str, ...]:

@@ -26,7 +26,7 @@ from agent.gossip.ring_secret import shard_token
 from agent.region.shard_client import SHARD, version_mismatch
 from agent.text_files import TextFileError, parse_toml, read_text
 
-Scope = Literal["read", "write", "admin"]
+Scope = Literal["read", "submit", "write", "admin"]
 CHECK_AGAIN_S = 1.0
 _BEARER = "bearer "
 _log = structlog.get_logger(__name__)
@@ -39,6 +39,10 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sha256: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
     scopes: frozenset[Scope]
     boards: str = "*"
+
+    def has_scope(self, scope: Scope) -> bool:
+        """Whether the token grants a scope. `write` includes `submit`."""
+        return scope in self.scopes or (scope == "submit" and "write" in self.scopes)
 
     def allows(self, board: str) -> bool:
         """Whether the token may be used on a board."""
@@ -130,7 +134,7 @@ class Auth:
                 raise Forbidden(refusal, hint="configure auth.tokens_file and send a token")
             return LOOPBACK
         token = self._token(headers.get("Authorization", ""))
-        if scope not in token.scopes:
+        if not token.has_scope(scope):
             raise Forbidden(
                 f"token {token.name!r} lacks scope {scope!r} (it has {sorted(token.scopes)})",
                 hint=f"use a token whose `scopes` in the tokens file include {scope!r}",
