@@ -8,6 +8,7 @@ import msgspec
 
 from agent.api.call import Call
 from agent.api.http.route import Route
+from agent.api.operations import operation_of, run_in
 from agent.api.queries import CLOSED_CODES
 from agent.boards.possible import Aside
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
@@ -92,7 +93,13 @@ def impossible_values(state: State, asides: Iterable[Aside]) -> list[ImpossibleV
     ]
 
 
-@Route("POST", "/v1/ring/dismiss", "admin", (DismissRequest,), body_required=False, shard="each")
+def _dismissed(_: Call, parts: Sequence[DismissAnswer]) -> DismissAnswer:
+    return DismissAnswer([value for part in parts for value in part.dismissed], parts[0].dry_run)
+
+
+@Route(
+    "POST", "/v1/ring/dismiss", "admin", (DismissRequest,), body_required=False, merge=_dismissed
+)
 async def dismiss(call: Call) -> DismissAnswer:
     """Dismiss quarantined values on all agents."""
     queue, request = call.services.queue, await call.decode(DismissRequest, optional=True)
@@ -107,25 +114,22 @@ async def dismiss(call: Call) -> DismissAnswer:
     return DismissAnswer(impossible_values(state, chosen.values()), dry_run=request.dry_run)
 
 
-def _discounted(_: Call, answers: Sequence[DiscountAnswer | None]) -> DiscountAnswer:
-    """That of the member's shard: the others have nothing of it."""
-    known = [answer for answer in answers if answer is not None]
-    return next((answer for answer in known if answer.discounted or answer.corrected), known[0])
-
-
 @Route(
     "POST",
     "/v1/ring/discount",
     "admin",
     (DiscountRequest,),
     codes=("unknown_agent", "unknown_board", "member_erased", *CLOSED_CODES),
-    merge=_discounted,
-    lacking=("unknown_agent",),
 )
 async def discount(call: Call) -> DiscountAnswer:
     """Subtract an agent's contribution from a member's score in every region."""
     services, request = call.services, await call.decode(DiscountRequest)
     state, name = services.queue.state, name_bytes(request.member)
+    if (shard := services.shards.of(request.member)) != services.shards.own:
+        outcome = await run_in(
+            services, shard, await operation_of(call, discount.key, for_client=False)
+        )
+        return msgspec.msgpack.decode(outcome.body, type=DiscountAnswer)
     board = state.catalog.board(request.board)
     if board.definition is None or not board.definition.scoring.counts_by_agent:
         raise Malformed(

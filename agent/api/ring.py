@@ -205,6 +205,8 @@ class RingAnswer(msgspec.Struct):
     leaving: null unless this agent is leaving.
     problems: everything that needs an operator, including alarms; empty when healthy.
     pending: conditions that normally end without an operator.
+    unreachable_shards: shards of this region that did not respond. Every lag is then null, and the
+        other fields describe only the remaining shards.
     """
 
     ring: str
@@ -223,6 +225,7 @@ class RingAnswer(msgspec.Struct):
     matrix: list[LagAnswer]
     problems: list[RingProblem] = []
     pending: list[str] = []
+    unreachable_shards: list[int] = []
 
     def diagnosed(self) -> RingAnswer:
         """Return a copy with `problems` and `pending` derived from the other fields."""
@@ -246,9 +249,8 @@ def _merged(call: Call, parts: Sequence[RingAnswer | None]) -> RingAnswer:
     sentences = [(part.shard, alarm) for part in known for alarm in part.alarms]
     count = Counter(alarm for _, alarm in sentences)
     alarms = [a if count[a] == len(known) else f"shard {at}: {a}" for at, a in sentences]
-    alarms += [f"shard {at} is unreachable" for at, part in enumerate(parts) if part is None]
-    ranks = [part.ranks for part in known]
-    worst = max(ranks, key=lambda each: (each.state not in WELL, each.lag_ms or 0))
+    unreachable = [at for at, part in enumerate(parts) if part is None]
+    alarms += [f"shard {at} is unreachable" for at in unreachable]
     # An agent may be there for some shards alone.
     names = dict.fromkeys(each.name for part in [merged, *known] for each in part.members)
     pairs = dict.fromkeys((lag.region, lag.of) for part in [merged, *known] for lag in part.matrix)
@@ -262,13 +264,29 @@ def _merged(call: Call, parts: Sequence[RingAnswer | None]) -> RingAnswer:
             complete=all(part.identity.complete for part in known),
             unread=sorted({*chain(*(part.identity.unread for part in known))}),
         ),
-        ranks=msgspec.structs.replace(worst, filled=sum(each.filled for each in ranks)),
+        ranks=_ranks_of_shards([part.ranks if part else None for part in parts]),
         finals=_most([part.finals for part in known]),
         leaving=_leaving_all([part.leaving for part in known]),
         joining=list(chain(*(part.joining for part in known))),
-        members=[_of_shards(name, merged.agent, known) for name in names],
-        matrix=[_worst_lag(*pair, known) for pair in pairs],
+        members=[_of_shards(name, merged.agent, parts) for name in names],
+        matrix=[_worst_lag(*pair, parts) for pair in pairs],
+        unreachable_shards=unreachable,
     ).diagnosed()
+
+
+def _ranks_of_shards(parts: Sequence[RanksAnswer | None]) -> RanksAnswer:
+    """The worst shard's state, with the oldest ranks and the progress of all rebuilds."""
+    known = [part for part in parts if part is not None]
+    worst = max(known, key=lambda each: (each.state not in WELL, each.lag_ms or 0))
+    lag_ms = _worst([part.lag_ms if part else None for part in parts])
+    rebuilding = [each.to_fill for each in known if each.to_fill or each.state not in WELL]
+    return msgspec.structs.replace(
+        worst,
+        as_of=None if lag_ms is None else min(filter(None, (each.as_of for each in known))),
+        lag_ms=lag_ms,
+        filled=sum(each.filled for each in known),
+        to_fill=_total(rebuilding) if rebuilding else worst.to_fill,
+    )
 
 
 def _most(parts: Sequence[FinalsStatus]) -> FinalsStatus:
@@ -289,12 +307,20 @@ def _leaving_all(parts: Sequence[LeavingAnswer | None]) -> LeavingAnswer | None:
         return None
     phases = [*Phase]
     first = min(known, key=lambda part: phases.index(Phase(part.phase)))
-    waits = {wait.name: wait for part in known for wait in part.waits_for}
-    return LeavingAnswer(first.phase, [waits[name] for name in sorted(waits)])
+    rows: dict[str, list[int | None]] = {}
+    for wait in chain(*(part.waits_for for part in known)):
+        rows.setdefault(wait.name, []).append(wait.rows)
+    return LeavingAnswer(
+        first.phase, [WaitAnswer(name, _total(rows[name])) for name in sorted(rows)]
+    )
 
 
-def _of_shards(name: str, asked: str, parts: Sequence[RingAnswer]) -> RingAgentAnswer:
-    """An agent as the shard sees it that is furthest behind it, or does not reach it."""
+def _of_shards(name: str, asked: str, shards: Sequence[RingAnswer | None]) -> RingAgentAnswer:
+    """An agent as the shard sees it that is furthest behind it, or does not reach it.
+
+    Its lag is unknown while a shard is unreachable, or knows no agent of its region.
+    """
+    parts = [part for part in shards if part is not None]
     seen = [each for part in parts for each in part.members if each.name == name]
     seen = [each for each in seen if each.status != "removed"] or seen
     states = ("ok", "suspect", "down")
@@ -309,6 +335,9 @@ def _of_shards(name: str, asked: str, parts: Sequence[RingAnswer]) -> RingAgentA
     own = next((part for part in parts if part.agent == name), None)
     if contact is None and name != asked and own is not None:
         contact = _answered(worst, own.identity.secrets[0])
+    regions = ({each.region for each in part.members} if part else () for part in shards)
+    if any(each.lag_ms is None for each in seen) or any(worst.region not in met for met in regions):
+        worst = msgspec.structs.replace(worst, as_of=None, lag_ms=None)
     return msgspec.structs.replace(worst, unconfirmed=waits, contact=contact)
 
 
@@ -322,9 +351,14 @@ def _answered(agent: RingAgentAnswer, secret: str) -> ContactAnswer:
     return msgspec.structs.replace(met, state="ok", last_exchange=agent.as_of, secret=secret)
 
 
-def _worst_lag(region: str, of: str, parts: Sequence[RingAnswer]) -> LagAnswer:
+def _worst_lag(region: str, of: str, parts: Sequence[RingAnswer | None]) -> LagAnswer:
     pair = region, of
-    seen = [each for part in parts for each in part.matrix if (each.region, each.of) == pair]
+    seen = [
+        each for part in parts if part for each in part.matrix if (each.region, each.of) == pair
+    ]
+    # A shard with one agent in a region has no lag within that region.
+    if None in parts or (region != of and len(seen) < len(parts)):
+        return LagAnswer(*pair, None, None, None)
     numbers = ([getattr(each, name) for each in seen] for name in ("lag_ms", "rows", "age_ms"))
     return LagAnswer(*pair, *map(_worst, numbers))
 
@@ -500,3 +534,7 @@ def _known(
 def _worst(numbers: list[int | None]) -> int | None:
     known = [number for number in numbers if number is not None]
     return max(known) if len(known) == len(numbers) else None
+
+
+def _total(numbers: list[int | None]) -> int | None:
+    return None if None in numbers else sum(filter(None, numbers))

@@ -84,11 +84,20 @@ class UrlChange(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _merged(_: Call, parts: Sequence[AgentChangeAnswer | None]) -> AgentChangeAnswer:
-    """The change in all shards that the agent is in, as the first of them tells it."""
+    """The change in every shard that knows the agent. The others are named as unchanged."""
     known = [part for part in parts if part is not None]
     first = known[0]
     first.changed = any(part.changed for part in known)
     first.waits_for = sorted({*chain(*(part.waits_for for part in known))})
+    if first.holdings is not UNSET:
+        further = [held for part in known[1:] for held in part.holdings or ()]
+        first.holdings += further
+        first.says += _missing(further)
+    first.says += [
+        f"shard {shard} does not know {first.name} and is unchanged"
+        for shard, part in enumerate(parts)
+        if part is None
+    ]
     return first
 
 

@@ -231,14 +231,14 @@ def _finish(api: Api, answer: dict[str, Any], wait: float, done: str) -> None:
 
 
 def _confirmed(api: Api, name: str, until_s: float) -> list[str]:
-    """Wait for the confirmations of a change; returns the agents that are missing in the end."""
+    """Wait for the confirmations of a change; returns the agents and shards still missing."""
 
     def look() -> list[str]:
-        for member in api.get("/v1/ring")["members"]:
-            if member["name"] == name:
-                waits: list[str] = member["unconfirmed"]
-                return waits
-        return []
+        status = api.get("/v1/ring")
+        agents: list[str] = next(
+            (each["unconfirmed"] for each in status["members"] if each["name"] == name), []
+        )
+        return agents + [f"shard {shard}" for shard in status.get("unreachable_shards", ())]
 
     while (waits := look()) and time.monotonic() < until_s:
         time.sleep(LOOK_S)
