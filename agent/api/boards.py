@@ -22,6 +22,7 @@ from agent.api.queries import (
     LIMIT,
     NAME_CURSOR,
     OFFSET,
+    PREVIEW,
     SHARD,
     WINDOW,
 )
@@ -57,7 +58,6 @@ OVERRULED_MEMBERS_MAX = 10_001  # a count beyond this says "many", and stays che
 
 EXPECTED = ("If-Match", "Apply the change only if the board has this ETag; otherwise 409.")
 LOST_GENERATION = Query("generation", "integer", "Defaults to the newest generation with entries.")
-PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 
 
 class FullWindow(msgspec.Struct):
@@ -371,12 +371,11 @@ async def show_board(call: Call) -> web.Response:
 
 
 def _merged_overruled(
-    call: Call, parts: Sequence[OverruledEntriesAnswer | None]
+    call: Call, parts: Sequence[OverruledEntriesAnswer]
 ) -> OverruledEntriesAnswer:
     """The entries of all shards, by name, up to where each of them has been read."""
-    known = [part for part in parts if part is not None]
-    newest = max((each for each in known if each.entries), key=_generation, default=known[0])
-    answers = [each for each in known if each.generation == newest.generation]
+    newest = max((each for each in parts if each.entries), key=_generation, default=parts[0])
+    answers = [each for each in parts if each.generation == newest.generation]
     entries = sorted(chain(*(each.entries for each in answers)), key=lambda entry: entry.member)
     ends = [each.next for each in answers if each.next is not None]
     upto = min(ends, default=None)
@@ -399,7 +398,6 @@ def _generation(answer: OverruledEntriesAnswer) -> int:
     query=(WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER_OR_CURSOR, LIMIT, SHARD),
     codes=("unknown_board", "unknown_generation", "unknown_window", "unknown_agent", "too_stale"),
     merge=_merged_overruled,
-    lacking=("unknown_agent",),
 )
 async def list_overruled(call: Call) -> OverruledEntriesAnswer:
     """List members' scores under an overruled definition."""

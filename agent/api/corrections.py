@@ -10,7 +10,7 @@ import msgspec
 
 from agent.api.call import Call
 from agent.api.http.route import Query, Route
-from agent.api.queries import CLOSED_CODES
+from agent.api.queries import CLOSED_CODES, PREVIEW
 from agent.api.writing import KEY_HEADERS, take_header_key
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Standing
@@ -32,6 +32,7 @@ from agent.replica.corrections import Correct
 from agent.replica.operation import Corrected
 
 _PATH = "/v1/boards/{board}/entries/{member}"
+_AUTHOR_CHARACTERS_MAX = 64  # keeps the cell within BODY_BYTES_MAX
 _CODES = (
     "unknown_board",
     "unknown_window",
@@ -87,6 +88,7 @@ class CorrectionAnswer(msgspec.Struct):
         Query("at", "string", "Time of the removal, as RFC 3339 or Unix milliseconds."),
         Query("key", "string", "Idempotency key. Corrections are ordered by `at`, then by `key`."),
         Query("reason", "string", "Reason that `explain` shows, up to 256 bytes."),
+        PREVIEW,
     ),
     codes=_CODES,
     headers=KEY_HEADERS,
@@ -111,7 +113,10 @@ async def remove_score(call: Call) -> CorrectionAnswer:
     _PATH,
     "admin",
     (ScoreCorrection,),
-    query=(Query("window", "string", "Window name or ID. Defaults to all that contain `at`."),),
+    query=(
+        Query("window", "string", "Window name or ID. Defaults to all that contain `at`."),
+        PREVIEW,
+    ),
     codes=(*_CODES, "grow_only"),
     headers=KEY_HEADERS,
     shard="member",
@@ -131,7 +136,10 @@ async def _correct(call: Call, entry: Entry, reason: str) -> CorrectionAnswer:
     if reason:
         name_bytes(reason, "reason")
     member, window = name_bytes(entry.member), call.query["window"]
-    correction = Correct(board.name, member, entry.score, window, at_ms, key, reason)
+    by = call.caller.name[:_AUTHOR_CHARACTERS_MAX]
+    correction = Correct(
+        board.name, member, entry.score, window, at_ms, key, reason, by, call.query["preview"]
+    )
     receipt = await services.queue.submit(correction)
     outcome = receipt.answer
     assert isinstance(outcome, Corrected)

@@ -47,7 +47,8 @@ class WriterPart(msgspec.Struct):
 
     `agent` and `region` identify the writer and are null if unknown. `amount` is null for cells
     with no contribution of their own, such as sketch registers and retracted results. The kinds
-    `set`, `removed` and `imported` are adjustments; a correction may have a `reason`.
+    `set`, `removed` and `imported` are adjustments; a correction may have a `reason`, and `by`, the
+    name of the token that made it.
     """
 
     kind: str
@@ -58,6 +59,7 @@ class WriterPart(msgspec.Struct):
     at: str | None
     name: str | None
     reason: str | msgspec.UnsetType = msgspec.UNSET
+    by: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyPart(msgspec.Struct):
@@ -328,6 +330,7 @@ def _part(state: State, part: Part, amounts: ScoreFormat) -> WriterPart:
         time_text(part.at_ms),
         part.name,
         part.reason or msgspec.UNSET,
+        part.by or msgspec.UNSET,
     )
 
 

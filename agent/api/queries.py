@@ -50,6 +50,7 @@ PARTIAL = Query(
     False,
 )
 DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anything.", False)
+PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
 

@@ -5,6 +5,7 @@
     N at key    the best or latest entry since that correction, in the format of M or L
 
     body = key | NUL | inverted acceptance time | offset | score | time reached | action | reason
+           [| 0xFF | author]
 
 `sum` boards use O, which counts in the total; `best` and `latest` boards use P.
 
@@ -34,6 +35,7 @@ REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
 REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
 MARKED: Value = (1, 0, b"")
 
+_BEFORE_AUTHOR = b"\xff"  # never part of UTF-8
 _NUMBERS = Struct(">QqqqB")
 
 
@@ -56,6 +58,7 @@ class Adjustment(NamedTuple):
     offset: what it adds to the counters of a `sum` board.
     reached_ms: the time that breaks ties; `NEVER_MS` for an undated import.
     key: contains no NUL.
+    by: the name of the token that requested a correction; empty if it was not recorded.
     """
 
     action: Action
@@ -66,6 +69,7 @@ class Adjustment(NamedTuple):
     key: bytes = b""
     accepted_ms: int = 0
     reason: str = ""
+    by: str = ""
 
     @property
     def is_correction(self) -> bool:
@@ -84,9 +88,10 @@ class Adjustment(NamedTuple):
 
     def pack(self) -> Value:
         """Encode it as a cell value."""
-        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason = self
+        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason, by = self
         numbers = _NUMBERS.pack(INT64_MAX - accepted_ms, offset, score, reached_ms, action)
-        return (int(self.is_correction), at_ms, key + b"\0" + numbers + reason.encode())
+        author = _BEFORE_AUTHOR + by.encode() if by else b""
+        return (int(self.is_correction), at_ms, key + b"\0" + numbers + reason.encode() + author)
 
 
 def adjustment_in(value: Value | None) -> Adjustment | None:
@@ -99,7 +104,8 @@ def adjustment_in(value: Value | None) -> Adjustment | None:
     inverted_ms, offset, score, reached_ms, action = _NUMBERS.unpack_from(rest)
     if action >= len(_ACTIONS) or bool(action) != value[0]:
         return None
-    reason = rest[_NUMBERS.size :].decode(errors="replace")
+    text, _, author = rest[_NUMBERS.size :].partition(_BEFORE_AUTHOR)
+    reason, by = text.decode(errors="replace"), author.decode(errors="replace")
     accepted_ms = INT64_MAX - inverted_ms
-    fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, accepted_ms, reason)
+    fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, accepted_ms, reason, by)
     return tuple.__new__(Adjustment, fields)  # skips a Python call per imported member

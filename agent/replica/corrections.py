@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from agent.boards.catalog import Board
 from agent.boards.definition import COUNTERS
+from agent.boards.rules.adjusted import standing_set_by
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
 from agent.boards.windows.routing import Route
@@ -22,12 +23,12 @@ from agent.crdt.adjustment import (
     Adjustment,
     adjustment_in,
 )
-from agent.crdt.cell import Key, MemberKey
+from agent.crdt.cell import Key, MemberKey, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Score, check_in_path
 from agent.errors import Conflict, Malformed, MemberErased, OutOfRange
-from agent.replica.features import CORRECTIONS
+from agent.replica.features import AUTHORS, CORRECTIONS
 from agent.replica.join import Join
 from agent.replica.operation import Corrected, Operation
 from agent.replica.state import State
@@ -41,6 +42,8 @@ class Correct(Operation):
     window: a name or ID. By default a removal covers all open windows that began by `at_ms`, and a
         new score those that contain `at_ms`.
     at_ms: None orders it after everything that this agent knows.
+    by: the token's name, which is recorded once every agent can read it.
+    preview: report the outcome without writing.
     """
 
     board: str
@@ -50,6 +53,8 @@ class Correct(Operation):
     at_ms: int | None = None
     key: bytes = b""
     reason: str = ""
+    by: str = ""
+    preview: bool = False
 
     from_client = True
 
@@ -64,20 +69,37 @@ class Correct(Operation):
         if at_ms is None:
             at_ms = max(_next_ms(batch, board, owner) for owner in owners.values())
         action, score = Action.REMOVED if target is None else Action.SET, target or 0
-        correction = Adjustment(action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason)
+        by = "" if batch.state.ring.agents_lacking(AUTHORS) else self.by
+        correction = Adjustment(
+            action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason, by
+        )
         writes = [
             (owner, correction._replace(offset=_offset(batch, board, owner, score)))
             for owner in owners.values()
             if _replaces(correction, _known(batch, board, owner))
         ]
+        if self.preview:
+            planned = {owner: self._planned(batch, board, owner, each) for owner, each in writes}
+            current = {each: planned.get(owner, previous[each]) for each, owner in owners.items()}
+            return Corrected(bool(writes), at_ms, previous, current)
         if writes:
             mark_board(batch, board, removal=target is None)
         for owner, adjustment in writes:
-            if self.at_ms is not None:
-                _keep_later_entry(batch, board, owner, adjustment)
+            if self.at_ms is not None and (later := _later_best(batch, board, owner, adjustment)):
+                batch.write((*owner, adjustment.since_slot), later)
             write_adjustment(Join(batch), (*owner, adjustment_slot(board)), adjustment)
         current = {window: _standing(batch, board, owner) for window, owner in owners.items()}
         return Corrected(bool(writes), at_ms, previous, current)
+
+    def _planned(
+        self, batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
+    ) -> Standing | None:
+        """The standing that writing the correction would produce."""
+        rule = board.scoring
+        if not isinstance(rule, Register):
+            return standing_set_by(correction)
+        later = None if self.at_ms is None else _later_best(batch, board, owner, correction)
+        return rule.adjusted(correction, lambda slot: later or batch.value((*owner, slot)))
 
     def _routes(self, batch: WriteBatch, board: Board) -> list[Route]:
         at_ms = batch.now_ms if self.at_ms is None else self.at_ms
@@ -149,16 +171,17 @@ def _offset(batch: WriteBatch, board: Board, owner: MemberKey, score: int) -> in
     return offset
 
 
-def _keep_later_entry(
+def _later_best(
     batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
-) -> None:
-    """Keep a best score that is dated after a delayed correction."""
+) -> Value | None:
+    """The best score that is dated after a delayed correction, and therefore kept."""
     rule, known = board.scoring, _known(batch, board, owner)
     if rule.register is Kind.BEST:
         slot = known.since_slot if known and known.is_correction else bytes([Kind.BEST])
         value, key = batch.value((*owner, slot)), (*owner, correction.since_slot)
         if value is not None and rule.standing_in(value).reached_ms > correction.at_ms:
-            batch.write(key, max(value, batch.value(key) or value))
+            return max(value, batch.value(key) or value)
+    return None
 
 
 def adjustable_board(state: State, name: str) -> Board:

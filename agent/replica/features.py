@@ -13,5 +13,16 @@ DECIMALS = "decimals"
 COLUMNS = "columns"
 BEST_OF = "best_of"
 CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
+AUTHORS = "authors"  # a correction records the name of its token
 
-FEATURES = frozenset({OMISSION_MARKS, CORRECTIONS, DECIMALS, COLUMNS, BEST_OF, CALENDARS})
+FEATURES = frozenset(
+    {
+        OMISSION_MARKS,
+        CORRECTIONS,
+        DECIMALS,
+        COLUMNS,
+        BEST_OF,
+        CALENDARS,
+        AUTHORS,
+    }
+)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -15,13 +16,22 @@ from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
 from cluster.commands.corrections import remove_score, set_score
 from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
-from cluster.commands.terminal import CommandError, Table, end_of, plural, safe
+from cluster.commands.terminal import (
+    CommandError,
+    Table,
+    confirm,
+    dry_run_option,
+    end_of,
+    is_interactive,
+    plural,
+    safe,
+    yes_option,
+)
 
 # As in agent/boards/definition.py, which takes long to import.
 RULES = ("sum", "mean", "best", "latest", "distinct", "unique", "trend")
 ORDERS = ("high", "low")
 TIES = ("first", "last", "shared", "member")
-DRY_RUN = click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 
 
 @click.group()
@@ -174,7 +184,7 @@ def show(api: Api, name: str) -> None:
 @board.command(epilog="Example: tallyring board define trophies --rule sum --window day")
 @click.argument("name")
 @definition_options(required=True)
-@DRY_RUN
+@dry_run_option
 @api_options
 def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Create board NAME, or replace its definition, in every region.
@@ -208,7 +218,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     type=click.Choice(("ties", "score", "rate", "grow-only", "key-retention")),
     help="Restore this option's default; 'score' is --min and --max.",
 )
-@DRY_RUN
+@dry_run_option
 @api_options
 def update(
     api: Api,
@@ -250,24 +260,27 @@ def update(
 )
 @click.argument("name")
 @definition_options(required=False)
-@DRY_RUN
+@dry_run_option
+@yes_option
 @api_options
-def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
+def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
     """Reset board NAME in every region, optionally with a new definition.
 
     Existing scores are no longer shown. Closed windows that are not yet certified get no final
-    standings.
+    standings. In a terminal, the command asks first.
     """
     definition = _definition(**options)
     path = f"/v1/boards/{segment(name)}/reset"
-    if dry_run:
+    if dry_run or (not yes and is_interactive(api.as_json)):
         planned = api.send("POST", path, definition, {"preview": "true"})
         what = (
             "be reset, and its scores would no longer be shown; closed windows that are not"
             " certified yet would get no final standings"
         )
-        _would(api, name, what, _changes(planned))
-        return
+        if dry_run:
+            _would(api, name, what, _changes(planned))
+            return
+        confirm("\n".join((f"{name}{_sizes(api, name)} would {what}.", *_changes(planned))))
     answer = api.send("POST", path, definition)
     api.show(answer, lambda: _changed(answer, False))
 
@@ -277,13 +290,20 @@ def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     epilog="Example: tallyring board retire trophies --dry-run",
 )
 @click.argument("name")
-@DRY_RUN
+@dry_run_option
+@yes_option
 @api_options
-def retire(api: Api, name: str, dry_run: bool) -> None:
-    """Retire board NAME in every region. It stops accepting entries and serving ranks."""
+def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
+    """Retire board NAME in every region. It stops accepting entries and serving ranks.
+
+    In a terminal, the command asks first.
+    """
+    what = "be retired: its keys in every region's Redis would be removed"
     if dry_run:
-        _would(api, name, "be retired: its keys in every region's Redis would be removed")
+        _would(api, name, what)
         return
+    if not yes and is_interactive(api.as_json):
+        confirm(f"{safe(name)}{_sizes(api, name)} would {what}.")
     answer = api.send("DELETE", f"/v1/boards/{segment(name)}")
     api.show(answer, lambda: f"{name}: retired")
 
@@ -339,6 +359,16 @@ def _would(api: Api, name: str, what: str, changes: tuple[str, ...] = ()) -> Non
     }
     sentence = f"{name} ({plural(page['total'], 'member')}) would {what}. Nothing was changed."
     api.show(answer, lambda: "\n".join((sentence, *changes)))
+
+
+def _sizes(api: Api, name: str) -> str:
+    """The member count of each window, in parentheses; empty if none can be read."""
+    sizes = []
+    for window in _windows_of(api, name):
+        with suppress(CommandError):  # an unavailable Redis must not prevent the change
+            page = api.get(f"/v1/boards/{segment(name)}/entries", window=window, limit=1)
+            sizes.append(f"{plural(page['total'], 'member')} in {page['window']}")
+    return f" ({', '.join(sizes)})" if sizes else ""
 
 
 def _boards(boards: list[dict[str, Any]]) -> Table:

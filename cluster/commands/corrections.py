@@ -9,7 +9,14 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.score_cells import number
-from cluster.commands.terminal import safe
+from cluster.commands.terminal import (
+    CommandError,
+    confirm,
+    dry_run_option,
+    is_interactive,
+    safe,
+    yes_option,
+)
 
 AT = click.option("--at", help="Time of the correction, as RFC 3339. Default: now.")
 KEY = click.option("--key", help="Idempotency key; repeat it and --at in a retry.")
@@ -28,17 +35,42 @@ REASON_HELP = "Reason that 'tallyring explain' shows."
 @click.option("--window", help="Window name or ID. Default: all current windows.")
 @AT
 @KEY
+@dry_run_option
+@yes_option
 @api_options
 def set_score(
-    api: Api, board: str, member: str, score: object, window: str | None, **fields: str | None
+    api: Api,
+    board: str,
+    member: str,
+    window: str | None,
+    dry_run: bool,
+    yes: bool,
+    **body: object,
 ) -> None:
     """Set MEMBER's score on BOARD in every region.
 
-    SCORE is a number, or points=3,goals=2 on a board with columns.
+    SCORE is a number, or points=3,goals=2 on a board with columns. Without --window, every
+    current window gets the same score; in a terminal, the command shows them and asks first.
     """
-    body = {"score": score, **fields}
-    answer = api.send("PUT", _path(board, member), body, {"window": window})
-    api.show(answer, lambda: _summary(answer))
+    path = _path(board, member)
+    if window is None and not (dry_run or yes) and is_interactive(api.as_json):
+        _confirm_windows(api, path, body)
+    answer = api.send("PUT", path, body, {"window": window, "preview": "true" if dry_run else None})
+    api.show(answer, lambda: _summary(answer) + ("\nNothing was changed." if dry_run else ""))
+
+
+def _confirm_windows(api: Api, path: str, body: dict[str, object]) -> None:
+    """Ask before setting one score in several windows."""
+    warning = "Every current window gets this score; use --window to set only one."
+    try:
+        planned = api.send("PUT", path, body, {"preview": "true"})
+    except CommandError as error:
+        if "unknown parameter 'preview'" not in error.message:  # from an older agent
+            raise
+        confirm(warning)
+        return
+    if planned["changed"] and len(planned["score"]) > 1:
+        confirm(f"{_summary(planned)}\n{warning}")
 
 
 @click.command("remove-score", epilog="Example: tallyring board remove-score trophies ann")

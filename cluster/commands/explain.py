@@ -71,13 +71,15 @@ def _keys(answer: dict[str, Any]) -> Table:
     return made
 
 
+def _correction(part: dict[str, Any]) -> str:
+    by = f" by {safe(part['by'])}" if "by" in part else ""
+    reason = f": {safe(part['reason'])}" if "reason" in part else ""
+    return f"score {part['kind']} at {part['at']}{by}{reason}"
+
+
 def _lines(answer: dict[str, Any]) -> list[str]:
     lines = [f"{plural(count, name[:-1])} omitted" for name, count in answer["more"].items()]
-    lines += [
-        f"score {part['kind']} at {part['at']}: {safe(part['reason'])}"
-        for part in answer["parts"]
-        if "reason" in part
-    ]
+    lines += [_correction(part) for part in answer["parts"] if part.keys() & {"reason", "by"}]
     for ban in answer["bans"]:
         where = ban["board"] or "all boards"
         until = f" until {ban['until']}" if ban["until"] else ""

@@ -34,6 +34,7 @@ PATH = click.Path(path_type=Path, dir_okay=False)
 )
 @click.option("--redis", default="embedded", show_default=True, help="Redis URL, or 'embedded'.")
 @click.option("--config", type=PATH, help="Configuration file to write. Default: NAME.toml.")
+@click.option("--tokens-file", type=PATH, help="Tokens file of the new agent.")
 @click.option("--cert-file", type=PATH, help="TLS certificate of the new agent.")
 @click.option("--key-file", type=PATH, help="Private key of that certificate.")
 @click.option(
@@ -59,6 +60,8 @@ def add(config: Path | None, dry_run: bool, as_json: bool, **options: Any) -> No
         return
     for sentence in answer["says"]:
         say(safe(sentence))
+    for warning in answer["warnings"]:
+        say(f"warning: {safe(warning)}", err=True)
     if dry_run:
         click.echo("Nothing was changed.")
     else:

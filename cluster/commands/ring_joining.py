@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
+from agent.api.http.auth import read_tokens
 from agent.config import Config, GossipSection, parse
 from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
@@ -19,6 +20,7 @@ from agent.shards import config_of
 from agent.store.identity import new_identity, random_id
 from agent.store.lock import give
 from agent.tls import tls_of
+from cluster.commands.api import Api
 from cluster.commands.peer_client import call_peer
 from cluster.commands.terminal import CommandError, file_errors, plural
 
@@ -45,6 +47,7 @@ def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, 
     made = _checked(document, file)
     roster = _ask(config_of(made, 0), seed)
     says = [*_refuse(made, roster), *_joining(roster, made.ring.shards)]
+    warnings = _token_warnings(made, seed)
     if not dry_run:
         _write(file, document)
     start = f"tallyring agent --config {file}"
@@ -55,6 +58,7 @@ def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, 
         "members": [_shown(seat) for seat in roster.seats],
         "cells": roster.cells,
         "says": says,
+        "warnings": warnings,
         "start": start,
     }
 
@@ -66,7 +70,7 @@ def _document(file: Path, seed: str, options: dict[str, Any]) -> dict[str, dict[
     tls: dict[str, Any] = {key: str(options[key].absolute()) for key in files if options[key]}
     if options["mutual"]:
         tls["mutual"] = True
-    scheme = "https" if "cert_file" in tls else "http"
+    scheme, tokens = "https" if "cert_file" in tls else "http", options["tokens_file"]
     return {
         "agent": {
             "name": name,
@@ -82,6 +86,7 @@ def _document(file: Path, seed: str, options: dict[str, Any]) -> dict[str, dict[
             **({"shards": options["shards"]} if options["shards"] > 1 else {}),
         },
         "redis": {"url": options["redis"]},
+        **({"auth": {"tokens_file": str(tokens.absolute())}} if tokens else {}),
         **({"tls": tls} if tls else {}),
     }
 
@@ -92,6 +97,8 @@ def _checked(document: dict[str, dict[str, Any]], file: Path) -> Config:
         made = parse(document, file.parent.absolute(), {})
         read_secrets(made.ring.secret_file)
         tls_of(made.tls)
+        if made.auth.tokens_file is not None:
+            read_tokens(made.auth.tokens_file)
     if file.exists():
         raise CommandError(f"{file} already exists", "choose a different file with --config")
     folder = made.agent.data_dir
@@ -117,6 +124,26 @@ def _ask(made: Config, seed: str) -> Roster:
             "other_ring": "check that --ring and --shards match the existing ring",
         }
         raise CommandError(f"{seed}: {error}", hints.get(error.reason, "")) from None
+
+
+def _token_warnings(made: Config, seed: str) -> list[str]:
+    """Warn if the new agent would not enforce the tokens that the ring's clients use."""
+    if (path := made.auth.tokens_file) is not None:
+        empty = f"{path} has no tokens, so the new agent would reject every client"
+        return [] if read_tokens(path) else [empty]
+    anonymous = Api(seed, None, False, made.gossip.request_timeout_s, tls_of(made.tls).client())
+    try:
+        anonymous.get("/v1/boards")
+    except CommandError as error:
+        if error.document.get("code") == "unauthorized":
+            return [
+                (
+                    "the seed requires tokens, but the new agent has none: it would reject remote"
+                    " clients and give local ones full access. Pass --tokens-file, or set"
+                    " auth.tokens_file before starting it"
+                )
+            ]
+    return []
 
 
 def _refuse(made: Config, roster: Roster) -> list[str]:

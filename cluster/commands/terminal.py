@@ -31,6 +31,7 @@ config_option = click.option(
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Preview the change without applying it."
 )
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
 
 
 class CommandError(click.ClickException):
@@ -106,6 +107,18 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
             bar.update(task, description=stage, completed=done, total=total or None)
 
         yield report
+
+
+def is_interactive(as_json: bool) -> bool:
+    """Whether a person reads the output and can reply. Scripts are never asked."""
+    return not as_json and all(each and each.isatty() for each in (sys.stdin, sys.stdout))
+
+
+def confirm(change: str) -> None:
+    """Describe a change and ask whether to apply it; CommandError unless the reply is yes."""
+    say(change)
+    if not click.confirm("Continue?"):
+        raise CommandError("cancelled; nothing was changed")
 
 
 NARROWEST, ENDLESS = 20, 100_000  # columns of a terminal, and of none

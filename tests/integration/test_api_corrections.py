@@ -3,6 +3,7 @@
 import pytest
 
 from agent.api.health import raised
+from agent.replica.features import AUTHORS, FEATURES
 from agent.replica.ring_changes import Announce
 from tests.integration.api_rig import now_ms, page, running_api
 from tests.integration.test_api_auth import TOKENS
@@ -159,3 +160,37 @@ async def test_discount_skips_corrected_windows_but_not_imported_ones(api):
     assert await scores(api, "faulty") == {"ann": 5}
     assert await scores(api, "faulty", "window=year") == {"ann": 3}
     assert ([*body["discounted"].values()], body["corrected"]) == ([1000], ["all"])
+
+
+@pytest.mark.parametrize("rule", ["sum", "best", "latest"])
+@pytest.mark.parametrize("age_ms", [None, 60_000])
+@pytest.mark.parametrize("score", [None, 20, 95])
+async def test_a_preview_matches_the_correction_and_writes_nothing(api, rule, age_ms, score):
+    board = f"preview-{rule}-{age_ms}-{score}".lower()
+    await api.define(board, rule=rule)
+    url = f"/v1/boards/{board}/entries"
+    await api.post(url, {"member": "ann", "add" if rule == "sum" else "score": 90})
+    at = None if age_ms is None else now_ms() - age_ms
+
+    async def correct(query):
+        if score is None:
+            response = await api.call("DELETE", f"{url}/ann?{query}" + (f"&at={at}" if at else ""))
+        else:
+            body = {"score": score, "reason": "test", "at": at}
+            response = await api.call("PUT", f"{url}/ann?{query}", body)
+        return [response.body[field] for field in ("changed", "previous", "score")]
+
+    planned = await correct("preview=true")
+    assert await scores(api, board) == {"ann": 90}
+    assert planned == await correct("preview=false")
+    assert planned[:2] == [True, {"all": 90}]
+
+
+async def test_a_correction_names_its_token_once_every_agent_can_read_that(api):
+    await api.define("authors", rule="sum")
+    url = "http://127.0.0.1:1"
+    for features, by in ((FEATURES - {AUTHORS}, None), (FEATURES, "loopback")):
+        await api.queue.submit(Announce("eu", url, features=features))
+        await api.call("PUT", "/v1/boards/authors/entries/ann", {"score": 5, "reason": "ÿ"})
+        (part,) = (await api.get("/v1/explain/authors/ann")).body["parts"]
+        assert (part["reason"], part.get("by")) == ("ÿ", by)

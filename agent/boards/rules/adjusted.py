@@ -36,7 +36,8 @@ def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
     amount = adjustment.offset if additive else adjustment.target
     at_ms = adjustment.at_ms if adjustment.reached_ms == NEVER_MS else adjustment.reached_ms
     key = adjustment.key.decode(errors="replace")
-    return [Part(kind, row.inc, amount, at_ms, key or None, adjustment.reason or None)]
+    reason, by = adjustment.reason or None, adjustment.by or None
+    return [Part(kind, row.inc, amount, at_ms, key or None, reason, by)]
 
 
 def restore_removed(counting: Counting, slot: bytes) -> None:

@@ -355,7 +355,7 @@ class Part(NamedTuple):
     amount: what it adds to the score; None where it does not add up by itself.
     at_ms: when it rose, was reached, or happened; None where the cell does not say.
     name: the key, or the actor.
-    reason: of a correction.
+    reason, by: of a correction; `by` names its token.
     """
 
     kind: str
@@ -364,6 +364,7 @@ class Part(NamedTuple):
     at_ms: int | None
     name: str | None = None
     reason: str | None = None
+    by: str | None = None
 
 
 class ScoringRule:
