@@ -8,10 +8,7 @@ holds two records of one key takes the later effect out again, space by space, w
 counts each surviving key once (docs/internals/protocol.md, rules V, O and W).
 
     F key inc    (hybrid time, at_ms, [content, generation, [[shape, window, amount, after, ms]]])
-    V key inc    (amount added, amount subtracted, newest record bucket included: 4 bytes)
-
-A key can be reused in a later bucket and duplicated again, so one compensation may cover several
-records: see `compensated`. Version 0.1 writes an empty body and ignores the body on reading.
+    V key inc    (amount added, amount subtracted, the duplicates included: see compensation.py)
 
 The body is frozen: tests/golden/.
 """
@@ -151,10 +148,9 @@ def compensation(amount: int) -> Value:
 
 
 def compensated(current: Value | None, amount: int, bucket: int) -> Value | None:
-    """The compensation cell after a duplicate from a record bucket is found; None if unchanged.
+    """The compensation that version 0.2 writes for a duplicate; None if unchanged.
 
-    Every value is a sum over distinct duplicates, so the join of any two never subtracts too much.
-    A cell with an empty body may already cover this duplicate, and is left alone.
+    It ignores a duplicate that is older than one already included. Use `compensation.union`.
     """
     added, subtracted, _ = compensation(amount)
     tag = (bucket % 2**32).to_bytes(4)  # a faulty agent's time may be negative

@@ -16,8 +16,8 @@ from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
 from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
-from agent.crdt import hybrid_clock, hyperloglog, idempotency_record, result
-from agent.crdt.cell import MemberKey, Row, Value, row_of
+from agent.crdt import compensation, hybrid_clock, hyperloglog, idempotency_record, result
+from agent.crdt.cell import Key, MemberKey, Row, Value, row_of
 from agent.crdt.idempotency_record import Effect, space_of
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
@@ -206,6 +206,8 @@ class Join:
             self.update_total(row, current)
             if kind == Kind.RETRACTION and current is None:
                 self._retract_siblings(row)
+            elif kind == Kind.COMPENSATION and current is not None and any(row.slot[1:3]):
+                self._cancel(row.key, current.value)  # it may list other duplicates of the key
         elif kind == Kind.LATEST:
             self._advance_clock(row.major)
         elif kind == _RECORD:
@@ -294,12 +296,18 @@ class Join:
         for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
             if batch.state.marks.collects(place):
                 continue
+            _, at_ms, _, generation, effects = by_inc[loser]
+            after = next(e.after for e in effects if space_of(space.board, generation, e) == place)
             cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
-            current, bucket = batch.row(cell), by_inc[loser].at_ms // RECORD_BUCKET_MS
-            value = idempotency_record.compensated(batch.value(cell), amount, bucket)
-            if value is not None:
-                batch.write(cell, value)
-                self.update_total(batch.rows[cell], current)
+            self._cancel(cell, compensation.of_duplicate(at_ms // RECORD_BUCKET_MS, amount, after))
+
+    def _cancel(self, cell: Key, duplicates: Value) -> None:
+        """Add duplicates to a compensation, unless it already covers them."""
+        current = self.batch.row(cell)
+        value = duplicates if current is None else compensation.union(current.value, duplicates)
+        if value is not None:
+            self.batch.write(cell, value)
+            self.update_total(self.batch.rows[cell], current)
 
     def _retract_siblings(self, row: Row) -> None:
         """Take a result back in the windows that its retraction did not know of."""

@@ -146,7 +146,7 @@ def expected_voids(agent: CoreAgent) -> dict[Key, tuple[int, int, bytes]]:
 
 
 def compensations(agent: CoreAgent) -> dict[Key, tuple[int, int, bytes]]:
-    return {row.key: row.value for row in agent.of_kind(Kind.COMPENSATION)}
+    return {row.key: (*row.value[:2], row.body[:4]) for row in agent.of_kind(Kind.COMPENSATION)}
 
 
 @settings(max_examples=40)

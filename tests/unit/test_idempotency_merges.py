@@ -11,9 +11,12 @@ from agent.boards.definition import Definition, check
 from agent.boards.due_marks import DueMark
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
+from agent.crdt import compensation
 from agent.crdt.cell import Row
+from agent.crdt.idempotency_record import compensated
 from agent.crdt.slot import Kind, key_in, slot_of_key
 from agent.entry import Entry
+from agent.limits import BODY_BYTES_MAX
 from agent.replica.apply import apply
 from agent.replica.board_changes import Define, Reset
 from agent.replica.collection import DeleteCells
@@ -100,6 +103,59 @@ def test_a_key_reused_during_one_partition_counts_once_per_use() -> None:
     meet(*agents, rows_max=1, now_ms=then)
     check_equal(agents)
     assert agents[0].score("b", "all") == 7 - 2 + 3
+
+
+@pytest.mark.parametrize("uses", [*permutations([(1, 1), (100, 46), (-20, 76)])])
+@pytest.mark.parametrize("rows_max", [1, 500])
+def test_a_reused_key_counts_once_per_use_in_any_order_of_dates(uses, rows_max) -> None:
+    agents = three(Definition(rule="sum", key_retention="2h"))
+    for amount, minutes in uses:
+        for agent in agents:
+            agent.one("b", keyed("k", amount, NOW_MS - minutes * 60_000))
+    meet(*agents, rows_max=rows_max)
+    check_equal(agents)
+    assert agents[0].score("b", "all") == 1 + 100 - 20
+
+
+def reused_key() -> tuple[list[CoreAgent], list[list[Row]]]:
+    """Four agents, of which two counted two uses of a key; and the records of each use."""
+    agents = three(Definition(rule="sum"), names="abcd")
+    for amount, minutes in ((1, 1), (100, 46)):
+        for agent in agents[:2]:
+            agent.one("b", keyed("k", amount, NOW_MS - minutes * 60_000))
+    return agents, [*map(list, zip(*(a.of_kind(Kind.RECORD) for a in agents[:2]), strict=True))]
+
+
+def test_compensations_for_different_uses_of_a_key_add_up_without_their_records() -> None:
+    (_, _, c, d), (first, second) = reused_key()
+    c.take(*first)
+    d.take(*second)
+    c.take(*d.of_kind(Kind.COMPENSATION), *d.of_kind(Kind.UP))
+    c.check()
+    assert c.score("b", "all") == 101
+
+
+@pytest.mark.parametrize("old_first", [True, False])
+def test_a_compensation_of_version_0_2_is_completed_and_not_repeated(old_first: bool) -> None:
+    (a, b, c, _), (first, second) = reused_key()
+    value = compensated(None, 1, (NOW_MS - 60_000) // RECORD_BUCKET_MS)
+    slot = slot_of_key(Kind.COMPENSATION, b"k", b.inc)
+    old = Row(a.space("b", "all"), b"m", slot, *value, INCS["d"], 99)
+    c.take(*([*first, old, *second] if old_first else [*first, *second, old]))
+    assert c.score("b", "all") == 101
+    (row,) = c.of_kind(Kind.COMPENSATION)
+    for record, amount in ((first[0], 1), (second[0], 100)):
+        assert compensated(row.value, amount, record.minor // RECORD_BUCKET_MS) is None
+
+
+def test_a_compensation_stays_within_the_body_limit() -> None:
+    value = compensation.of_duplicate(2_000_000, 3, 3)
+    for n in range(1, 300):
+        value = compensation.union(value, compensation.of_duplicate(2_000_000 + n, 3, 3 * n + 3))
+    assert value[:2] == (900, 0)
+    assert len(value[2]) <= BODY_BYTES_MAX
+    for n in range(300):
+        assert compensation.union(value, compensation.of_duplicate(2_000_000 + n, 3, 3)) is None
 
 
 @pytest.mark.parametrize("third", [0, 2])
