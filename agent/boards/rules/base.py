@@ -572,13 +572,15 @@ def refusal(refused: Sequence[tuple[int, Refused]]) -> Refused:
     return first
 
 
-def refuse_range(field: str, number: int, score: int, settings: Settings) -> NoReturn:
-    """Refuse an entry that would take a score out of the board's range."""
-    show = settings.score_format.show
+def refuse_range(
+    field: str, number: int, score: int, settings: Settings, window: str = ""
+) -> NoReturn:
+    """Reject an entry that would take a score out of range; a total's `window` is named."""
+    show, where = settings.score_format.show, f", in window {window!r}" if window else ""
     raise OutOfRange(
         "out_of_range",
         f"{settings.entry_format.show(number)} would make the score {show(score)}, outside the"
-        f" range {show(settings.least)}..{show(settings.greatest)}",
+        f" range {show(settings.least)}..{show(settings.greatest)}{where}",
         field=field,
         hint="the board's definition sets the range with score.min and score.max",
     )

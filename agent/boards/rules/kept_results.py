@@ -51,7 +51,7 @@ class KeptResults(ScoringRule):
         """
         raise NotImplementedError
 
-    def check_total(self, number: int, total: Total | None) -> None:
+    def check_total(self, number: int, total: Total | None, window: str) -> None:
         """Refuse a result that would take its member's total out of the board's range."""
 
     def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
@@ -88,7 +88,7 @@ class KeptResults(ScoringRule):
             for route in opened:
                 owner = (route.space, member)
                 gain = counting.results(owner).gain(score, self.best_of) if self.best_of else score
-                self.check_total(gain, counting.total(owner))
+                self.check_total(gain, counting.total(owner), route.window)
             effect.hlc = hybrid_clock.tick(effect.hlc, counting.writer.now_ms)
             stands = result.of(effect.hlc, score, self.letter, at_ms, data)
         elif (stands[1], *result.unpack(stands)[1:]) == (score, at_ms, data):

@@ -116,7 +116,7 @@ class KeptMean(_Average, KeptSum):
         check_entry(amount, self.settings)
         return packed(amount)
 
-    def check_total(self, number: int, total: Total | None) -> None:  # noqa: ARG002
+    def check_total(self, number: int, total: Total | None, window: str) -> None:  # noqa: ARG002
         """Refuse one entry too many."""
         if total is not None:
             check_room(total.score)

@@ -82,14 +82,14 @@ class KeptSum(KeptResults):
             _only_grows(self.format.show(amount), counting.board.name)
         return amount
 
-    def check_total(self, number: int, total: Total | None) -> None:
+    def check_total(self, number: int, total: Total | None, window: str) -> None:
         """Refuse what would take the sum out of range; back into it is allowed."""
         least, greatest = self.settings.least, self.settings.greatest
         score = number if total is None else total.score + number
         if self.format.columns:
             self.format.check_increment(score - number, number)
         elif (number > 0 and score > greatest) or (number < 0 and score < least):
-            refuse_range("add", number, score, self.settings)
+            refuse_range("add", number, score, self.settings, window)
 
 
 class Sum(ScoringRule):
@@ -305,7 +305,7 @@ class SumCounting:
             score += amount
             up += amount
             if score > self._greatest:
-                refuse_range("add", amount, score, self._settings)
+                refuse_range("add", amount, score, self._settings, window)
             if up > COUNTER_SLOT_MAX:
                 self._slot_is_full()
             updates.append((changed, (score, reached_ms, True, slots, up, up_ms, status)))
@@ -333,7 +333,7 @@ class SumCounting:
             down = counter.add(held, amount, at_ms)
             score -= amount
             if score < self._least:  # concurrent regions may have left it above the range
-                refuse_range("add", -amount, score, self._settings)
+                refuse_range("add", -amount, score, self._settings, window)
             if down[0] > COUNTER_SLOT_MAX:
                 self._slot_is_full()
             if not rose and down[1] > reached_ms:
