@@ -39,7 +39,14 @@ from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
 from agent.store.lock import give, sync_file, sync_folder
 from agent.store.runs import sweep
-from agent.store.schema import APPLICATION_ID, ELSEWHERE, damage, open_reader, open_writer
+from agent.store.schema import (
+    APPLICATION_ID,
+    ELSEWHERE,
+    checkpoint,
+    damage,
+    open_reader,
+    open_writer,
+)
 from agent.store.tables import Tables
 
 UNREADABLE = "its data cannot be imported"
@@ -119,6 +126,7 @@ def adopt(
         unpack(path, backup, fresh, progress)
         with closing(open_writer(fresh)) as connection:
             identity = _take_over(connection, path, backup, identity_above, former_ring)
+            checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         with fresh.open("rb+") as file:
             sync_file(file.fileno())
         give(fresh, database if database.exists() else database.parent)

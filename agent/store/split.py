@@ -28,7 +28,7 @@ from agent.store.backup import adopt
 from agent.store.identity import Identity
 from agent.store.lock import DATABASE, make_folder, sync_folder
 from agent.store.runs import forget_empty, sweep
-from agent.store.schema import damage, open_reader, open_writer, summarize_runs
+from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
 from agent.store.snapshot import view_of
 from agent.store.tables import Tables
 
@@ -100,6 +100,7 @@ def make_shard(
         with closing(open_writer(new / database.name)) as connection:
             cells = keep_shard(connection, *part)
             connection.execute("VACUUM")  # the names of others are gone from the file as well
+            checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         new.replace(folder)
         sync_folder(folder.parent)
     except sqlite3.Error as error:

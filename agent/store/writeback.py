@@ -1,7 +1,10 @@
-"""Writeback: syncs a large flush in small steps, so that journal syncs do not queue behind it.
+"""Writeback: checkpoints that notice a failed sync, and gradual syncs of large flushes.
+
+SQLite discards the errors of the checkpoints that it starts itself, after a commit or on close, so
+the store starts all of them explicitly.
 
 One fsync of several hundred megabytes fills the device's queue, and every client write waits for
-it. Here the pages are written out in slices first. Durability still rests on SQLite's own syncs,
+it. A large flush is written out in slices first. Durability still rests on SQLite's own syncs,
 which then have little left to do.
 """
 
@@ -12,15 +15,16 @@ import os
 import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
-from agent.store.schema import checkpoint, force_sync
+from agent.store.schema import WAL_PAGES, checkpoint, force_sync
 
 SLICE_BYTES = 256 * 1024
 KEPT_WAL_BYTES = 512 * 2**20  # for the next flush: freeing and allocating blocks stalls syncs too
 CLEAN_S = 0.000_05  # a slice that takes less had nothing to write
 _WRITE_AND_WAIT = 7  # SYNC_FILE_RANGE_WAIT_BEFORE | _WRITE | _WAIT_AFTER
 _WRITE_ERRORS = frozenset({errno.EIO, errno.ENOSPC, errno.EDQUOT})  # others mean "unsupported"
+_WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
 
 
 class SyncFailed(Exception):
@@ -42,6 +46,27 @@ def checked_sync() -> Iterator[None]:
         if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_IOERR_FSYNC:
             raise SyncFailed(error) from error
         raise
+
+
+def is_wal_full(wal_file: int) -> bool:
+    """Whether the write-ahead log has WAL_PAGES frames.
+
+    The file is reused, so its size does not tell. Current frames repeat the salt of its header.
+    """
+    header = os.pread(wal_file, _WAL_HEADER_BYTES, 0)
+    frame_bytes = _FRAME_HEADER_BYTES + int.from_bytes(header[8:12])
+    frame = os.pread(wal_file, 16, _WAL_HEADER_BYTES + (WAL_PAGES - 1) * frame_bytes)
+    return bool(frame) and frame[8:] == header[16:24]
+
+
+def try_checkpoint(db: sqlite3.Connection) -> None:
+    """Checkpoint without waiting for readers. A full disk is left to the next attempt.
+
+    Raises:
+        SyncFailed: see there.
+    """
+    with suppress(sqlite3.Error), checked_sync():
+        checkpoint(db, "PASSIVE")
 
 
 def write_out(file: int) -> None:

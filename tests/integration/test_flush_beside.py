@@ -235,7 +235,6 @@ def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.Mo
 
 def test_a_vacuum_waits_for_no_reader(beside: SqliteStore) -> None:
     """What writes the tables would wait as well, and then all writes."""
-    beside._db.execute("PRAGMA wal_autocheckpoint = 0")
     with closing(open_reader(beside.path)) as reader:
         reader.execute("BEGIN")
         reader.execute("SELECT 1 FROM state").fetchone()
