@@ -55,7 +55,6 @@ from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
 from agent.store.runs import Runs, garbage, stored_sums, sweep
 from agent.store.schema import (
-    WAL_PAGES,
     checkpoint,
     damage,
     force_sync,
@@ -65,7 +64,7 @@ from agent.store.schema import (
 )
 from agent.store.snapshot import SqliteSnapshot, view_of
 from agent.store.working_set import load
-from agent.store.writeback import SyncFailed, checked_sync
+from agent.store.writeback import SyncFailed, checked_sync, is_wal_full, try_checkpoint
 
 log = structlog.get_logger("tallyring.store")
 
@@ -129,8 +128,9 @@ class SqliteStore:
             on_failure.callback(self._db.close)
             try:
                 self._claim(identity)
-                # The pages that this writes go into the database file after the start: see `begin`.
-                self._db.execute("PRAGMA wal_autocheckpoint = 0")
+                self._db.execute("PRAGMA wal_autocheckpoint = 0")  # see `_checkpoint_if_due`
+                self._wal = os.open(f"{path.resolve()}-wal", os.O_RDONLY)
+                on_failure.callback(os.close, self._wal)
                 self._ids = file_ids(path)
                 self._replay_beside()
                 # The last process' journal is kept until this one has its own.
@@ -367,6 +367,7 @@ class SqliteStore:
             or not self._flush_beside(parts, sealed[-1].view.number)
         ):
             self._flush_here(sealed)
+            self._checkpoint_if_due()
         for memtable, _, _ in sealed:  # the index must know their keys before they are released
             keyed = {space for space, its in memtable.spaces.items() if its.record_suffixes}
             self._index.refresh(self._db, keyed | memtable.dropped)
@@ -435,11 +436,22 @@ class SqliteStore:
 
     def _sync_unconfirmed(self) -> None:
         """Make a flush durable whose process did not report success."""
-        try:
-            with checked_sync():
-                force_sync(self._db)
+        with self._exit_if_sync_fails():
+            force_sync(self._db)
             with suppress(sqlite3.OperationalError), checked_sync():  # a full disk is tolerated
                 checkpoint(self._db, "RESTART")
+
+    def _checkpoint_if_due(self) -> None:
+        """Keep the write-ahead log short. Call after each transaction, on the tables' thread."""
+        with self._exit_if_sync_fails():
+            if is_wal_full(self._wal):
+                try_checkpoint(self._db)
+
+    @contextmanager
+    def _exit_if_sync_fails(self) -> Iterator[None]:
+        try:
+            with checked_sync():
+                yield
         except SyncFailed:
             self._exit_unsynced()
 
@@ -477,7 +489,9 @@ class SqliteStore:
         def run() -> Done:
             with self._db:
                 self._db.execute("BEGIN IMMEDIATE")
-                return job(self._db)
+                result = job(self._db)
+            self._checkpoint_if_due()
+            return result
 
         return self._tables.submit(run).result()
 
@@ -493,6 +507,7 @@ class SqliteStore:
                 with self._db:
                     self._db.execute("BEGIN IMMEDIATE")
                     sweep(self._db, SWEEP_ROWS)
+                self._checkpoint_if_due()
             return garbage(self._db)
 
         return self._tables.submit(run).result()
@@ -513,9 +528,11 @@ class SqliteStore:
             self._vacuum_began, self._is_vacuuming = time.monotonic(), True
             try:
                 sweep(self._db)
+                self._checkpoint_if_due()
                 self._db.execute("VACUUM")
                 self._vacuum_needs_s = 0.0
-                return checkpoint(self._db, "TRUNCATE")
+                with self._exit_if_sync_fails():
+                    return checkpoint(self._db, "TRUNCATE")
             finally:
                 self._is_vacuuming = False
 
@@ -649,7 +666,6 @@ class SqliteStore:
             " inc = ifnull(?, inc), complete = complete > ?, commits = ?",
             (*boot, pack_retirement(retired_because), new_log, new_inc, incomplete, number),
         )
-        self._db.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         self.view = view_of(self._db)
         end_journal(former, is_needed=bool(self._trouble))
         self._former, self._trouble = [], ""
@@ -685,7 +701,10 @@ class SqliteStore:
             os.close(segment.file)
         self._end_flusher()
         self._reader.close()
+        with self._exit_if_sync_fails():
+            try_checkpoint(self._db)
         self._db.close()
+        os.close(self._wal)
 
     def copy_to(self, path: Path) -> None:
         """Copy all that is stored into a new file, durably.
