@@ -262,8 +262,8 @@ def main(database: Path, ids: str) -> int:
                 os._exit(1)
             for segment in told:
                 os.close(segment.file)
-            sys.stdout.buffer.write(response)
-            sys.stdout.flush()
+            with suppress(BrokenPipeError):  # the agent was killed
+                os.write(sys.stdout.fileno(), response)
     return 0
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -13,19 +14,26 @@ from agent.errors import StoreError
 
 DATABASE = "tallyring.db"
 LOCK = "tallyring.lock"
+FLUSH_WAIT_S = 300.0  # a full memtable takes some seconds
+FLUSH_POLL_S = 0.02
 
 
 @contextmanager
-def locked(folder: Path, held: str = "another agent is running on it") -> Iterator[int]:
+def locked(
+    folder: Path,
+    held: str = "another agent is running on it",
+    on_wait: Callable[[], object] = lambda: None,
+) -> Iterator[int]:
     """Hold the data folder: two processes on one file would write one incarnation's slots.
 
     Gives the descriptor that holds it: a forked process has to close its own.
 
     Args:
         held: what to say where another process holds it.
+        on_wait: called before waiting for the flush process of an agent that was killed.
 
     Raises:
-        StoreError: another process holds it, or it can't be made.
+        StoreError: another process holds it, it can't be made, or that flush does not end.
     """
     lock = folder / LOCK
     try:
@@ -41,9 +49,50 @@ def locked(folder: Path, held: str = "another agent is running on it") -> Iterat
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise StoreError(f"{folder}: {held}") from None
+        _wait_for_flush(folder, on_wait)
         yield handle
     finally:
         os.close(handle)
+
+
+@contextmanager
+def flush_lock(folder: Path, mode: int = fcntl.LOCK_SH) -> Iterator[int]:
+    """Lock the directory itself. A flush process inherits the descriptor, and so holds the lock.
+
+    It is separate from LOCK so that a start can wait for a flush, yet fail at once for an agent.
+
+    Raises:
+        OSError: BlockingIOError if it is held in a conflicting mode.
+    """
+    handle = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(handle, mode | fcntl.LOCK_NB)
+        yield handle
+    finally:
+        os.close(handle)
+
+
+def _wait_for_flush(folder: Path, on_wait: Callable[[], object]) -> None:
+    """Before 3.51.3, SQLite can corrupt a file that two processes write and checkpoint at once."""
+    if not _is_flushing(folder):
+        return
+    on_wait()
+    deadline_s = time.monotonic() + FLUSH_WAIT_S
+    while _is_flushing(folder):
+        if time.monotonic() >= deadline_s:
+            raise StoreError(
+                f"{folder}: the previous agent's flush process is still running after"
+                f" {FLUSH_WAIT_S:g} s; check the disk, or kill that process (agent.store.flush)"
+            )
+        time.sleep(FLUSH_POLL_S)
+
+
+def _is_flushing(folder: Path) -> bool:
+    try:
+        with flush_lock(folder, fcntl.LOCK_EX):
+            return False
+    except OSError as error:  # where directories cannot be locked, no flush process starts
+        return isinstance(error, BlockingIOError)
 
 
 def give(new: Path, like: Path) -> None:
