@@ -169,7 +169,7 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     if tracing is not None:
         stack.push_async_callback(asyncio.to_thread, tracing.close)
     folder = config.agent.data_dir
-    stack.enter_context(locked(folder))
+    stack.enter_context(locked(folder, on_wait=partial(log.info, "waiting_for_flush_process")))
     make_private(folder)
     ring_secrets = Secrets(config.ring.secret_file, time.monotonic)
     rank_store = await RankStore.open(config)

@@ -49,7 +49,7 @@ from agent.store.flush import (
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
-from agent.store.lock import file_ids
+from agent.store.lock import file_ids, flush_lock
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
@@ -413,9 +413,14 @@ class SqliteStore:
         if self._flusher is None:
             command = [sys.executable, "-m", "agent.store.flush", str(self.path), self._ids]
             try:
-                self._flusher = subprocess.Popen(  # noqa: S603 -- this program's own
-                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-                )
+                with flush_lock(self.path.parent) as lock:
+                    self._flusher = subprocess.Popen(  # noqa: S603 -- this program's own
+                        command,
+                        stdin=subprocess.PIPE,
+                        stdout=subprocess.PIPE,
+                        start_new_session=True,
+                        pass_fds=[lock],
+                    )
             except OSError as error:
                 log.warning("no_flushing_process", error=str(error))
                 return False
