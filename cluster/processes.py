@@ -6,9 +6,33 @@ import logging
 import multiprocessing
 import os
 import signal
-from threading import Thread
+from collections.abc import Iterator
+from contextlib import contextmanager
+from threading import RLock, Thread
 
 import structlog
+
+from agent.child_process import import_environment
+
+_environment_lock = RLock()
+
+
+@contextmanager
+def safe_imports() -> Iterator[None]:
+    """Keep the processes that `multiprocessing` starts inside from importing the working folder.
+
+    It has no option for their environment, so this process's own is changed temporarily.
+    """
+    with _environment_lock:
+        variables = import_environment()
+        before = {name: os.environ[name] for name in variables if name in os.environ}
+        os.environ.update(variables)
+        try:
+            yield
+        finally:
+            for name in variables.keys() - before.keys():
+                del os.environ[name]
+            os.environ.update(before)
 
 
 def end_with_parent() -> None:

@@ -49,6 +49,7 @@ def _run(folder: Path | None, *, browser: bool) -> None:
 
     from agent import event_loop
     from cluster.local_ring.ring import RingError
+    from cluster.processes import safe_imports
     from cluster.small_game import run
 
     def show(ring: LocalRing) -> None:
@@ -60,7 +61,8 @@ def _run(folder: Path | None, *, browser: bool) -> None:
     # another one, which keeps what is ignored here.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        forkserver.ensure_running()
+        with safe_imports():
+            forkserver.ensure_running()
         event_loop.run(run(folder, show, click.echo))
     except (RingError, OSError) as error:
         raise CommandError(str(error)) from None

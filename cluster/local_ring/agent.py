@@ -28,7 +28,7 @@ from agent.shards import config_of
 from agent.store.journal import segments
 from agent.store.lock import DATABASE
 from cluster.local_ring.proxy import Proxy
-from cluster.processes import end_with_parent
+from cluster.processes import end_with_parent, safe_imports
 
 LOG_SHOWN_LINES = 30
 PORTS = (10_240, 32_000)
@@ -47,7 +47,8 @@ class AgentProcess:
         # As a daemon it is not waited for when this process ends without stopping it.
         arguments = (config, log, dict(os.environ))
         self._process = _server.Process(target=_run, args=arguments, daemon=True)
-        self._process.start()
+        with safe_imports():
+            self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
 

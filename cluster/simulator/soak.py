@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field
 
-from cluster.processes import end_with_parent, log_warnings_only
+from cluster.processes import end_with_parent, log_warnings_only, safe_imports
 from cluster.simulator.report import Report, simulate
 
 SEEDS_A_TASK = 10  # one of each theme
@@ -64,7 +64,7 @@ def soak(
     # Spawned, not forked: the parent may have threads, and a fork would copy their locks.
     context = multiprocessing.get_context("spawn")
     start = first
-    with ProcessPoolExecutor(workers, context, _begin_worker) as pool:
+    with safe_imports(), ProcessPoolExecutor(workers, context, _begin_worker) as pool:
         waiting: set[Future[list[Report]]] = set()
         while waiting or time.monotonic() < ends:
             while len(waiting) < workers and time.monotonic() < ends:
