@@ -27,6 +27,7 @@ from typing import NamedTuple, NoReturn, TypeVar
 import structlog
 
 from agent.boards.rules.base import ReadSet
+from agent.child_process import import_environment
 from agent.crdt.cell import Key, Row
 from agent.errors import StoreError
 from agent.replica.exchange import Boot
@@ -420,6 +421,7 @@ class SqliteStore:
                         stdout=subprocess.PIPE,
                         start_new_session=True,
                         pass_fds=[lock],
+                        env=os.environ | import_environment(),
                     )
             except OSError as error:
                 log.warning("no_flushing_process", error=str(error))
