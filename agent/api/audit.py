@@ -11,10 +11,12 @@ from msgspec import UNSET, UnsetType
 from agent.api.answers import answer_from, time_text
 from agent.api.call import Call
 from agent.api.http.route import Route
+from agent.boards.erasures import Erasures
 from agent.errors import Malformed
 from agent.repair.audit import AuditDifference, AuditPart, AuditRequest, AuditState, Report
 
 BOARDS_NAMED_MAX = 1_000
+NO_ERASURES = Erasures()
 
 
 class PatrolAnswer(msgspec.Struct):
@@ -142,29 +144,31 @@ async def start_audit(call: Call) -> AuditAnswer:
         raise Malformed(f"boards: {len(boards)} items exceed the limit of {BOARDS_NAMED_MAX}")
     for board in boards:
         call.services.queue.state.catalog.board(board)
-    return answer_of(call.services.auditor.start(request))
+    return answer_of(call.services.auditor.start(request), call.services.queue.state.erased)
 
 
 @Route("GET", "/v1/audit", "admin", merge=_merged)
 async def show_audit(call: Call) -> AuditAnswer:
     """Get the progress and findings of the latest audit."""
-    answer, scrubber = answer_of(call.services.auditor.report), call.services.redis_scrubber
+    erased, scrubber = call.services.queue.state.erased, call.services.redis_scrubber
+    answer = answer_of(call.services.auditor.report, erased)
     answer.background = answer_from(
         PatrolAnswer,
         scrubber.counts,
         round_ended_at=time_text(scrubber.report.round_ended_ms),
         scan_ended_at=time_text(scrubber.report.scan_ended_ms),
-        recent=list(scrubber.report.recent),
+        recent=scrubber.report.lines(erased),
     )
     return answer
 
 
-def answer_of(report: Report) -> AuditAnswer:
+def answer_of(report: Report, erased: Erasures = NO_ERASURES) -> AuditAnswer:
     """An audit's report as an answer."""
     return answer_from(
         AuditAnswer,
         report,
         repair=report.options.repair,
+        differences=report.differences(erased),
         began_at=time_text(report.began_ms or None),
         ended_at=time_text(report.ended_ms or None),
         progress=round(report.progress, 3),

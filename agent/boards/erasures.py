@@ -23,7 +23,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import NamedTuple
 
-from agent.boards.possible import aside_in
+from agent.boards.possible import ASIDE, aside_in
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
 from agent.crdt.space import ERASED_SPACE, is_own
@@ -31,6 +31,9 @@ from agent.entry import ERASED_ACTOR
 
 HASH_BYTES = 16
 KEY_BYTES = 16
+KEY_MEMBER = b"key"
+REDACTED = "~erased"
+"""What logs and reports show instead of an erased name."""
 
 
 class Tombstone(NamedTuple):
@@ -47,7 +50,7 @@ class Tombstone(NamedTuple):
 
 def key_cell(key: bytes) -> tuple[Key, Value]:
     """The cell of a key for hashing names."""
-    return (ERASED_SPACE, b"key", bytes([Kind.FLAG]) + key), (1, 0, b"")
+    return (ERASED_SPACE, KEY_MEMBER, bytes([Kind.FLAG]) + key), (1, 0, b"")
 
 
 def id_of(name: bytes, key: bytes) -> bytes:
@@ -73,6 +76,20 @@ def tombstone_cell(id: bytes) -> Key:  # noqa: A002 -- what everyone calls it
 def confirmation_cell(id: bytes, agent: str) -> Key:  # noqa: A002 -- what everyone calls it
     """The cell by which an agent confirms that it has deleted a name."""
     return (ERASED_SPACE, id, slot_of_name(Kind.ACK, agent))
+
+
+def names_in(row: Row) -> list[bytes]:
+    """The names that a cell may hold: its member, an actor or a candidate. It may be corrupt."""
+    slot = row.slot
+    if slot[:1] == bytes([ASIDE]):
+        slot = slot.partition(b"\0")[2][8:]
+    names = [row.member]
+    if slot[:1] == b"C":
+        names.append(slot[1:])
+    elif slot[:1] in (b"T", b"E") and type(row.body) is bytes and row.body:
+        aside = aside_in(row)
+        names.append(row.body if aside is None else aside.row.body)
+    return names
 
 
 class Owed(NamedTuple):
@@ -137,6 +154,11 @@ class Erasures:
                 self._confirmed[row.member] = {**confirmed, name_of(row.slot): row.minor}
 
     @property
+    def keys(self) -> frozenset[bytes]:
+        """All keys that names were hashed with."""
+        return self._keys
+
+    @property
     def key(self) -> bytes | None:
         """The key to hash the next name with; None before there is one."""
         return min(self._keys, default=None)
@@ -185,6 +207,10 @@ class Erasures:
             tuple(ripe),
             unconfirmed,
         )
+
+    def redacts(self, names: Iterable[bytes]) -> bool:
+        """Whether a log line or report about these names must omit them."""
+        return any(map(self.closed, names))
 
     def forbids(self, row: Row) -> bool:
         """Whether a cell belongs to an erased name, and is taken from no peer."""

@@ -11,7 +11,8 @@ compared again, so what is reported as mended is known to be right.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Annotated
 
@@ -19,6 +20,7 @@ import msgspec
 from redis.exceptions import RedisError
 
 from agent.boards.catalog import Board, BoardWindow
+from agent.boards.erasures import REDACTED, Erasures
 from agent.crdt.cell import Key, Row
 from agent.crdt.slot import KINDS_OF_NAME, KINDS_OF_REPLICA, Kind, incarnation_of, name_of
 from agent.entry import Numbers, Whole
@@ -125,19 +127,26 @@ class Report:
     cells: int = 0
     peers: list[AuditPart] = field(default_factory=list)
     boards: list[AuditPart] = field(default_factory=list)
-    differences: list[AuditDifference] = field(default_factory=list)
+    listed: list[tuple[AuditDifference, Sequence[bytes]]] = field(default_factory=list)
     error: str = ""
 
     def includes(self, board: str) -> bool:
         """Whether differences of a board are reported."""
         return not self.options.boards or board in self.options.boards
 
-    def add(self, difference: AuditDifference) -> None:
-        """Count a difference, and list it if there is room."""
+    def add(self, difference: AuditDifference, names: Sequence[bytes]) -> None:
+        """Count a difference that concerns some names, and list it if there is room."""
         self.found += 1
         self.mended += difference.mended
-        if len(self.differences) < self.options.limit:
-            self.differences.append(difference)
+        if len(self.listed) < self.options.limit:
+            self.listed.append((difference, names))
+
+    def differences(self, erased: Erasures) -> list[AuditDifference]:
+        """The listed differences, without names that are erased by now."""
+        return [
+            replace(each, member=REDACTED, slot="") if erased.redacts(names) else each
+            for each, names in self.listed
+        ]
 
 
 class Auditor:
@@ -263,7 +272,8 @@ class Auditor:
                     there="damaged" if damaged_there else _value_text(pair.there),
                     mended=report.options.repair and (kind, key) not in left,
                     note=notes.get(key, ""),
-                )
+                ),
+                pair.names(),
             )
 
     async def _repair(self, link: PeerConnection | None, findings: Findings) -> dict[Key, str]:
@@ -315,7 +325,8 @@ class Auditor:
             kind, board, member, slot = wrong
             if report.includes(board):
                 mended = repair and wrong not in left
-                report.add(AuditDifference(kind, board, member, slot, "", kept, counted, mended))
+                difference = AuditDifference(kind, board, member, slot, "", kept, counted, mended)
+                report.add(difference, [member.encode()])
 
     # --- ranks -----------------------------------------------------------------------------
 
@@ -376,7 +387,8 @@ class Auditor:
                     here=each.in_sqlite,
                     there=each.in_redis,
                     mended=left is not None and each.member not in left,
-                )
+                ),
+                [each.member],
             )
         unlisted = result.count - len(result.differences)
         report.found += unlisted

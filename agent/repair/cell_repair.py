@@ -10,9 +10,11 @@ from typing import TypeAlias
 import structlog
 
 from agent.background_loop import BackgroundLoop
+from agent.boards.erasures import REDACTED, Erasures
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored, is_intact
 from agent.crdt.slot import COUNTER_KINDS, Kind
+from agent.crdt.space import ERASED_SPACE
 from agent.crdt.total import Total
 from agent.errors import ExchangeRefused
 from agent.gossip.peers import Peers
@@ -154,6 +156,7 @@ class CellRepair:
     async def _restore(self, damaged: dict[Key, _Damaged], verdicts: dict[Key, Verdict]) -> None:
         """Store the rows that the verdicts name; report what is lost."""
         peers = self._peers
+        erased = peers.state.erased  # now: a tombstone may be among the lost cells
         repair = repair_of({key: cell.row for key, (cell, _, _) in damaged.items()}, verdicts)
         if repair.rows or repair.correction:
             await peers.queue.submit(repair)
@@ -164,7 +167,7 @@ class CellRepair:
             known = peers.damaged.get(key)  # why it could not be repaired before
             self.counts.damaged += not known
             cell = damaged[key][0]
-            fields = log_fields(Pair(key, cell.row, verdict.row))
+            fields = log_fields(Pair(key, cell.row, verdict.row), erased)
             if verdict.row is None and not verdict.dropped:
                 if known != verdict.why:
                     logger.error("damaged_cell_not_repaired", **fields, reason=verdict.why)
@@ -180,8 +183,8 @@ class CellRepair:
             peers.incidents.note(
                 "tail_lost",
                 f"the last values of {self.counts.lost} corrupt cells had reached no other"
-                f" agent and are lost, most recently {fields['board']}/{fields['member']}:"
-                " check the disk",
+                f" agent and are lost, most recently on board {fields['board']}:"
+                " see the log and check the disk",
             )
 
     def _set_alarm(self) -> None:
@@ -189,9 +192,9 @@ class CellRepair:
         if not damaged:
             self._peers.alarms.pop("damaged", None)
             return
-        (board, member, _), why = cell_name(next(iter(damaged))), next(iter(damaged.values()))
+        (board, _, _), why = cell_name(next(iter(damaged))), next(iter(damaged.values()))
         self._peers.alarms["damaged"] = (
-            f"{len(damaged)} cells are corrupt, including {board}/{member}:"
+            f"{len(damaged)} cells are corrupt, including one on board {board}:"
             f" {why or 'not examined yet'};"
             " 'tallyring audit --repair' repairs them from the reachable agents"
         )
@@ -218,19 +221,20 @@ def cell_name(key: Key) -> tuple[str, str, str]:
     return board, member.decode(errors="backslashreplace"), slot.hex()
 
 
-def log_fields(pair: Pair) -> dict[str, object]:
-    """The fields of a log event about a cell and its value at a peer."""
+def log_fields(pair: Pair, erased: Erasures) -> dict[str, object]:
+    """The fields of a log event about a cell and its value at a peer, without erased names."""
     board, member, slot = cell_name(pair.key)
+    is_erased = pair.key[0] == ERASED_SPACE or erased.redacts(pair.names())
     return {
         "board": board,
-        "member": member,
-        "slot": slot,
-        "here": _value(pair.here),
-        "there": _value(pair.there),
+        "member": REDACTED if is_erased else member,
+        "slot": slot[:2] if is_erased else slot,
+        "here": _value(pair.here, with_body=not is_erased),
+        "there": _value(pair.there, with_body=not is_erased),
     }
 
 
-def _value(row: Row | None) -> str:
+def _value(row: Row | None, *, with_body: bool) -> str:
     if row is None:
         return "nothing"
-    return f"{row[3:6]!r} of write {row.inc:x}-{row.seq}"
+    return f"{row[3:6] if with_body else row[3:5]!r} of write {row.inc:x}-{row.seq}"

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 import structlog
 
 from agent.background_loop import BackgroundLoop
+from agent.boards.erasures import REDACTED
 from agent.boards.possible import is_possible
 from agent.crdt.cell import Key
 from agent.crdt.space import is_own
@@ -27,6 +28,7 @@ from agent.repair.page_compare import (
     START,
     Findings,
     Page,
+    PageAnswer,
     Pair,
     Position,
     compare,
@@ -83,6 +85,7 @@ class Walk:
             lambda snapshot: read_page(snapshot, space, after, log)
         )
         answer = None if link is None else await self._ranges.compare(link, page)
+        findings = await self._findings(page, answer)
         end = page.upto if answer is None else end_of(page, answer)
         self._last = (space, after, end)
         self.cells += len(page.cells)
@@ -94,7 +97,7 @@ class Walk:
             self.done = not spaces
             if not self.done:
                 self._space, self._after = min(space for space in spaces if space), START
-        return compare(page, answer)
+        return findings
 
     async def repeat(self) -> Findings:
         """Compare the last page again, after a repair.
@@ -107,7 +110,16 @@ class Walk:
         page: Page = await self._readers.read(
             lambda snapshot: read_page(snapshot, space, after, log, upto=upto, limit=CELLS_MAX)
         )
-        return compare(page, None if link is None else await self._ranges.compare(link, page))
+        answer = None if link is None else await self._ranges.compare(link, page)
+        return await self._findings(page, answer)
+
+    async def _findings(self, page: Page, answer: PageAnswer | None) -> Findings:
+        """What is wrong in a page. Either agent may be deleting the cells of an erased name."""
+        findings = compare(page, answer).without(self._readers.store.state().erased)
+        if findings.lacking_there and self.link is not None:
+            names = {name for pair in findings.lacking_there for name in pair.names()}
+            findings = findings.without(await self._ranges.erasures(self.link, names))
+        return findings
 
 
 class CellScrubber:
@@ -252,7 +264,8 @@ class CellScrubber:
         for pair in findings.damaged:
             self._peers.found_damage(pair.key)
         for pair in findings.forked:
-            logger.error("write_with_two_values", **log_fields(pair), peer=peer)
+            fields = log_fields(pair, self._peers.state.erased)
+            logger.error("write_with_two_values", **fields, peer=peer)
         if findings.lacking:
             await self.join_lacking(findings.lacking, peer)
         return bool(findings.damaged or findings.lacking)
@@ -264,7 +277,8 @@ class CellScrubber:
             Refused: the writer is busy or the agent is stopping.
         """
         for pair in pairs:
-            logger.error("acknowledged_cell_missing", **log_fields(pair), peer=peer)
+            fields = log_fields(pair, self._peers.state.erased)
+            logger.error("acknowledged_cell_missing", **fields, peer=peer)
         rows = tuple(pair.there for pair in pairs if pair.there is not None)
         changed = (await self._peers.queue.submit(Repair(rows, peer))).changed
         self.counts.repaired += changed
@@ -326,6 +340,7 @@ class CellScrubber:
         for total in result.totals[:LOGGED_MAX]:
             space, member = total.member
             board, name, _ = cell_name((space, member, b""))
+            name = REDACTED if self._peers.state.erased.closed(member) else name
             logger.error(
                 "total_wrong", board=board, member=name, kept=total.kept, counted=total.counted
             )

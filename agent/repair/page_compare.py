@@ -6,7 +6,8 @@ only in flight. It is wrong, and no exchange would repair it, if the side that l
 read the other's log beyond it (I3 of docs/internals/protocol.md). So each side says how far it has
 read the other's log, and of each cell whether it is below that.
 
-A space that one of the two collects is ignored: its cells are being deleted.
+A space that one of the two collects is ignored: its cells are being deleted. So are the cells of a
+name that one of the two has erased (`Findings.without`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
+from agent.boards.erasures import Erasures, names_in
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored, fingerprint, is_intact, is_row
 from agent.replica.exchange import row_bytes
@@ -83,6 +85,11 @@ class Pair(NamedTuple):
     here: Row | None
     there: Row | None
 
+    def names(self) -> list[bytes]:
+        """The names that the cell may hold on either side."""
+        rows = (Row(*self.key, 0, 0, b"", 0, 0), self.here, self.there)
+        return [name for row in rows if row is not None for name in names_in(row)]
+
 
 class Findings(NamedTuple):
     """What is wrong in a page. Differences in flight are left out.
@@ -102,6 +109,20 @@ class Findings(NamedTuple):
 
     def __bool__(self) -> bool:
         return any(self)
+
+    def without(self, erased: Erasures) -> Findings:
+        """The findings without the missing cells that these erasures explain."""
+
+        def unexplained(pairs: Sequence[Pair]) -> list[Pair]:
+            return [
+                pair
+                for pair in pairs
+                if not any(row and erased.forbids(row) for row in (pair.here, pair.there))
+            ]
+
+        return self._replace(
+            lacking=unexplained(self.lacking), lacking_there=unexplained(self.lacking_there)
+        )
 
 
 def read_page(

@@ -17,11 +17,13 @@ sent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
+from agent.boards.erasures import KEY_MEMBER, Erasures, id_of, tombstone_cell
 from agent.crdt.cell import Row
 from agent.crdt.fingerprint import fits
+from agent.crdt.space import ERASED_SPACE
 from agent.gossip.client import Client, call_peer
 from agent.gossip.frame import (
     Call,
@@ -100,6 +102,21 @@ class Ranges:
             if row is not None and row.key != key:
                 refuse("malformed", "cells: not the requested cell")
         return cells
+
+    async def erasures(self, link: PeerConnection, names: Collection[bytes]) -> Erasures:
+        """A peer's erasures of these names, which may not have arrived here yet.
+
+        Raises:
+            ExchangeRefused: the peer could not be reached, or one of the two refused.
+        """
+        no_keys = Page(ERASED_SPACE, (KEY_MEMBER, b""), (KEY_MEMBER, b"\xff"), (), (), 0)
+        rows = [cell.row for cell in (await self.compare(link, no_keys)).cells]
+        ids = [id_of(name, key) for key in Erasures().with_rows(rows).keys for name in names]
+        wanted = [Wanted(tombstone_cell(id_), 0, 0) for id_ in ids]
+        for start in range(0, len(wanted), CELLS_MAX):
+            cells = await self.fetch(link, wanted[start : start + CELLS_MAX])
+            rows += [cell.row for cell in cells if cell.row is not None]
+        return Erasures().with_rows(rows)
 
     async def offer(self, link: PeerConnection, rows: Sequence[Row]) -> int:
         """Send a peer cells that it lacks or has damaged; returns how many it changed.

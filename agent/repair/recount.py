@@ -4,7 +4,7 @@ It proceeds in steps, each in a short transaction, so that it finishes under loa
 SQLite from emptying its write-ahead log. Each comparison is made within one step. A wrong sum is
 corrected by adding the difference, so concurrent writes stay correct.
 
-Totals of collected spaces are not compared: their members may be deleted in part.
+Totals of collected spaces and erased members are not compared: their cells may be deleted in part.
 """
 
 from __future__ import annotations
@@ -155,7 +155,8 @@ class Recounting:
             for name in sorted((counted.keys() | kept.keys()) - damaged):
                 total = counted[name].total() if name in counted else None
                 expected = total if total is not None and total.slots > 1 else None
-                if kept.get(name) != expected and len(result.totals) < MEMBERS_MAX:
+                is_wrong = kept.get(name) != expected and not tables.state.erased.closed(name)
+                if is_wrong and len(result.totals) < MEMBERS_MAX:
                     result.totals.append(WrongTotal((space, name), kept.get(name), total))
         return cells, following
 

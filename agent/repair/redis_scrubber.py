@@ -20,17 +20,18 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import structlog
 from redis.exceptions import RedisError
 
 from agent.background_loop import BackgroundLoop, is_set_within
+from agent.boards.erasures import REDACTED, Erasures
 from agent.errors import StoreError
 from agent.projection.projector import Projector
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
-from agent.repair.redis_compare import Comparison, WindowComparer, compare_keys
+from agent.repair.redis_compare import Comparison, Difference, WindowComparer, compare_keys
 from agent.store.readers import Readers
 
 logger = structlog.get_logger()
@@ -71,11 +72,23 @@ class ScrubberCounts:
 
 @dataclass(slots=True)
 class ScrubberReport:
-    """When the last round and the last scan ended, and the newest differences in words."""
+    """When the last round and the last scan ended, and the newest differences."""
 
     round_ended_ms: int | None = None
     scan_ended_ms: int | None = None
-    recent: deque[str] = field(default_factory=lambda: deque(maxlen=RECENT_MAX))
+    recent: deque[tuple[WindowId, Difference | str]] = field(
+        default_factory=lambda: deque(maxlen=RECENT_MAX)
+    )
+
+    def lines(self, erased: Erasures) -> list[str]:
+        """The newest differences in words, without names that are erased by now."""
+        return [f"{id_[0]} {id_[1]}: {_words(each, erased)}"[:500] for id_, each in self.recent]
+
+
+def _words(difference: Difference | str, erased: Erasures) -> str:
+    if isinstance(difference, Difference) and erased.closed(difference.member):
+        difference = replace(difference, member=REDACTED.encode())
+    return str(difference)
 
 
 class RedisScrubber:
@@ -244,7 +257,7 @@ class RedisScrubber:
             return
         self.counts.differences += result.count
         for each in result.differences[:LOGGED_MAX]:
-            self._log(id_, str(each))
+            self._log(id_, each)
         if result.count > min(REWRITTEN_MAX, len(result.differences)):
             self._projector.rebuild_requests.add_window(id_)
             self.counts.refilled += 1
@@ -284,8 +297,9 @@ class RedisScrubber:
             return []
         return await compare_keys(self._client, window, windows)
 
-    def _log(self, id_: WindowId, difference: str) -> None:
+    def _log(self, id_: WindowId, difference: Difference | str) -> None:
         self._differences += 1
         if self._differences <= LOGGED_IN_ROUND_MAX:
-            logger.error("redis_differs", board=id_[0], window=id_[1], difference=difference)
-        self.report.recent.append(f"{id_[0]} {id_[1]}: {difference}"[:500])
+            words = _words(difference, self._readers.store.state().erased)
+            logger.error("redis_differs", board=id_[0], window=id_[1], difference=words)
+        self.report.recent.append((id_, difference))

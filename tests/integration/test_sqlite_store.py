@@ -259,10 +259,11 @@ def test_a_value_that_was_changed_by_hand_is_neither_loaded_nor_sent(
     changed = "UPDATE cells SET major = ? WHERE member = ?"
     store_of(on_disk)._db.execute(changed, (value, b"b"))
     assert on_disk.store.load(ReadSet({cell("a", 1).key})).cells
-    with pytest.raises(DamagedCell, match="member 'b'"):
+    with pytest.raises(DamagedCell) as loaded:
         on_disk.store.load(ReadSet({cell("b", 1).key}))
-    with pytest.raises(DamagedCell, match="member 'b'"):
+    with pytest.raises(DamagedCell) as logged:
         log_of(on_disk.snapshot())
+    assert loaded.value.key == logged.value.key == cell("b", 1).key
     # It ends neither the writer nor the other writes, and says so; then it is mended.
     on_disk.committer = Committer(on_disk.store, lambda _, inc: (inc, inc))
     bad = on_disk.committer.run([Merge("us", Chunk(60, 0, 3, False, (cell("b", 3),)), None)], 1)
