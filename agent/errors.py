@@ -276,12 +276,11 @@ class DamagedCell(StoreError):
     """
 
     def __init__(self, key: tuple[bytes, bytes, bytes]) -> None:
-        space, member, slot = key
+        space = key[0]
         board = space[1 : 1 + space[0]].decode(errors="backslashreplace") if space else ""
-        name = member.decode(errors="backslashreplace")
-        super().__init__(
-            f"corrupt cell (board {board!r}, member {name!r}, slot {slot.hex()}); run 'tallyring"
-            " audit --repair' to restore it from peers"
+        super().__init__(  # no member or slot: this text is logged, and the name may be erased
+            f"corrupt cell on board {board!r}; run 'tallyring audit --repair' to restore it from"
+            " peers"
         )
         self.key = key
 

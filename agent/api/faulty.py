@@ -90,6 +90,7 @@ def impossible_values(state: State, asides: Iterable[Aside]) -> list[ImpossibleV
             written_by=state.ring.agent_of.get(aside.row.inc),
         )
         for aside in asides
+        if not state.erased.forbids(aside.row)  # about to be deleted
     ]
 
 
