@@ -32,7 +32,6 @@ from agent.replica.corrections import Correct
 from agent.replica.operation import Corrected
 
 _PATH = "/v1/boards/{board}/entries/{member}"
-_AUTHOR_CHARACTERS_MAX = 64  # keeps the cell within BODY_BYTES_MAX
 _CODES = (
     "unknown_board",
     "unknown_window",
@@ -136,7 +135,7 @@ async def _correct(call: Call, entry: Entry, reason: str) -> CorrectionAnswer:
     if reason:
         name_bytes(reason, "reason")
     member, window = name_bytes(entry.member), call.query["window"]
-    by = call.caller.name[:_AUTHOR_CHARACTERS_MAX]
+    by = call.caller.name
     correction = Correct(
         board.name, member, entry.score, window, at_ms, key, reason, by, call.query["preview"]
     )

@@ -20,15 +20,20 @@ from agent.replica.corrections import adjustable_board
 from agent.replica.imports import results_board
 
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
+REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
 _Rows = msgspec.Meta(min_length=1, max_length=BATCH_ENTRIES_MAX)
 
 
 class ImportedScore(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A member's current score. `at` is when it was reached; an undated score counts as oldest."""
+    """A member's current score. `at` is when it was reached; an undated score counts as oldest.
+
+    `best` and `latest` boards store `data` with the score.
+    """
 
     member: Name
     score: Score
     at: Time | None = None
+    data: Data = None
 
 
 class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -59,6 +64,10 @@ class ImportSummary(msgspec.Struct):
     Each row is `imported`, `unchanged` (already stored), `superseded` (a correction, or a better or
     newer score, wins) or listed in `refused`. `closed` counts the results dated in each closed
     window, which they did not change. `window` is null for results.
+
+    `repeats_live` lists the indexes of rows that equal a member's total and time in a `sum` window
+    where it has entries. Such rows come from an export of that window, and importing them without
+    `replace` counts the entries twice.
     """
 
     board: str
@@ -69,6 +78,7 @@ class ImportSummary(msgspec.Struct):
     superseded: int
     closed: dict[str, int]
     refused: list[EntryProblem]
+    repeats_live: list[int]
     position: str
     as_of: AsOf
     max_lag_ms: int | None
@@ -79,7 +89,7 @@ class ImportSummary(msgspec.Struct):
     "/v1/boards/{board}/import/scores",
     "admin",
     (ScoreImport,),
-    query=(TARGET, DRY_RUN),
+    query=(TARGET, REPLACE, DRY_RUN),
     codes=(
         "unknown_board",
         "unknown_window",
@@ -91,14 +101,15 @@ class ImportSummary(msgspec.Struct):
 async def import_scores(call: Call) -> ImportSummary:
     """Import current scores into one window, replacing earlier imports of the same members.
 
-    Entries add on top (`sum`), win if better (`best`) or always win (`latest`). A failed request
-    may be partly applied; it is safe to repeat in any region at any time.
+    Entries add on top (`sum`), win if better (`best`) or always win (`latest`). With `replace`, a
+    member whose entries or correction give another score gets a correction instead. A failed
+    request may be partly applied; it is safe to repeat in any region.
     """
     body = await call.decode(ScoreImport, BATCH_BYTES_MAX)
     board = adjustable_board(call.services.queue.state, call.path("board"))
     window = board.resolve(call.query["window"], call.services.board_now_ms())
-    entries = [Entry(row.member, score=row.score, at=row.at) for row in body.entries]
-    return await _import(call, window.id, entries)
+    entries = [Entry(row.member, score=row.score, at=row.at, data=row.data) for row in body.entries]
+    return await _import(call, window.id, entries, replace=call.query["replace"])
 
 
 @Route(
@@ -124,14 +135,16 @@ async def import_results(call: Call) -> ImportSummary:
     if board.scoring.name in ("sum", "mean"):
         for entry in entries:
             entry.add, entry.score = entry.score, None
-    leave_data(entries, media_of(call.request))
     return await _import(call, None, entries)
 
 
-async def _import(call: Call, window: str | None, entries: list[Entry]) -> ImportSummary:
+async def _import(
+    call: Call, window: str | None, entries: list[Entry], *, replace: bool = False
+) -> ImportSummary:
     board, dry_run = call.path("board"), call.query["dry_run"]
     indexes, media = [*range(len(entries))], media_of(call.request)
-    rows = ImportRows(board, window, entries, indexes, media, dry_run)
+    leave_data(entries, media)
+    rows = ImportRows(board, window, entries, indexes, media, dry_run, replace, call.caller.name)
     summary, position, fresh = await import_rows(call.services, rows)
     return ImportSummary(
         board=board,
@@ -142,6 +155,7 @@ async def _import(call: Call, window: str | None, entries: list[Entry]) -> Impor
         superseded=summary.superseded,
         closed=summary.closed,
         refused=entry_problems(summary.refused),
+        repeats_live=sorted(summary.repeats_live),
         position=position,
         **fresh._asdict(),
     )

@@ -9,9 +9,11 @@ const DOWNLOAD_PAGE = 1_000;
 const NEEDS_APOSTROPHE = [
   /^[=+\-@\uff1d\uff0b\uff0d\uff20]/,
   /^[\p{White_Space}\x1c-\x1f]|[\p{White_Space}\x1c-\x1f]$/u,
-  /^\d([.,]\d+)?E\+\d\d$/,
+  /^\d(([.,]\d+)?[eE]\+|[.,]\d+[eE])\d{2,3}$/,
   /^#(NAME\?|N\/A|(REF|VALUE|DIV\/0|NUM|ERROR)!)$/,
 ];
+const INNER_FORMULA = /(?<=[;|\t\r\n])(?=['" ]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g;
+const SEPARATOR = /[,;|"\p{White_Space}]/u;
 
 // The query of the following page, or null. Ranks have a cursor; final standings only an offset.
 function nextQuery({ next, offset, entries, total }) {
@@ -44,26 +46,39 @@ export function save(blob, file) {
 
 function memberCell(name) {
   const bare = name.replace(/^'+/, "");
-  const prefix = NEEDS_APOSTROPHE.some((pattern) => pattern.test(bare)) ? "'" : "";
-  return `"${prefix}${name.replaceAll('"', '""')}"`;
+  const guarded = name.replace(INNER_FORMULA, "'");
+  const marked = guarded !== name || NEEDS_APOSTROPHE.some((pattern) => pattern.test(bare));
+  return marked ? `'${guarded}` : name;
+}
+
+function dataCell(data) {
+  if (data == null) return "";
+  return JSON.stringify(data).replaceAll(";", "\\u003b").replaceAll("|", "\\u007c");
+}
+
+function csvLine(cells) {
+  const quoted = (cell) => `"${String(cell ?? "").replaceAll('"', '""')}"`;
+  return `${(SEPARATOR.test(cells.join("")) ? cells.map(quoted) : cells).join(",")}\r\n`;
 }
 
 // Writes the format of `tallyring board export`. `url` already has a query.
 export function CsvDownload({ url, file, definition }) {
   const download = useChange(async () => {
     const columns = definition.columns?.map(({ name }) => name);
-    const rows = [["rank", "member", ...(columns ?? ["score"]), "reached_at"]];
+    const rows = [["rank", "member", ...(columns ?? ["score"]), "reached_at", "data"]];
     const seen = new Set(); // a member whose score falls meanwhile is returned again
     for (let query = "offset=0"; query; ) {
       const page = await (await call("GET", `${url}&limit=${DOWNLOAD_PAGE}&${query}`)).json();
-      for (const { rank, member, score, reached_at: at } of page.entries) {
+      for (const { rank, member, score, reached_at: at, data } of page.entries) {
         if (member === null || seen.has(member)) continue; // null: erased
         seen.add(member);
-        rows.push([rank, memberCell(member), ...(columns?.map((name) => score[name]) ?? [score]), at]);
+        const scores = columns?.map((name) => score[name]) ?? [score];
+        rows.push([rank, memberCell(member), ...scores, at, dataCell(data)]);
       }
       query = nextQuery(page);
     }
-    const lines = rows.map((row) => `${row.join(",")}\r\n`);
+    const hasData = rows.some((row, index) => index > 0 && row.at(-1));
+    const lines = rows.map((row) => csvLine(hasData ? row : row.slice(0, -1)));
     save(new Blob(["\ufeff", ...lines], { type: "text/csv" }), file);
   });
   return html`

@@ -4,8 +4,8 @@
     O or P      correction   (1, `at`, body)
     N at key    the best or latest entry since that correction, in the format of M or L
 
-    body = key | NUL | inverted acceptance time | offset | score | time reached | action | reason
-           [| 0xFF | author]
+    body = key | NUL | inverted acceptance time | offset | score | time reached | action | tail
+    tail = the `data` of an import, or a correction's reason [| 0xFF | token name]
 
 `sum` boards use O, which counts in the total; `best` and `latest` boards use P.
 
@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind, slot_of_one
-from agent.limits import INT64_MAX
+from agent.limits import BODY_BYTES_MAX, INT64_MAX
 
 ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
 OVERLAY_SLOT = slot_of_one(Kind.OVERLAY)
@@ -37,6 +37,7 @@ MARKED: Value = (1, 0, b"")
 
 _BEFORE_AUTHOR = b"\xff"  # never part of UTF-8
 _NUMBERS = Struct(">QqqqB")
+IMPORT_DATA_BYTES_MAX = BODY_BYTES_MAX - 1 - _NUMBERS.size
 
 
 class Action(IntEnum):
@@ -59,6 +60,7 @@ class Adjustment(NamedTuple):
     reached_ms: the time that breaks ties; `NEVER_MS` for an undated import.
     key: contains no NUL.
     by: the name of the token that requested a correction; empty if it was not recorded.
+    data: the packed `data` of an import, stored in place of a correction's reason.
     """
 
     action: Action
@@ -70,6 +72,7 @@ class Adjustment(NamedTuple):
     accepted_ms: int = 0
     reason: str = ""
     by: str = ""
+    data: bytes = b""
 
     @property
     def is_correction(self) -> bool:
@@ -88,10 +91,10 @@ class Adjustment(NamedTuple):
 
     def pack(self) -> Value:
         """Encode it as a cell value."""
-        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason, by = self
+        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason, by, data = self
         numbers = _NUMBERS.pack(INT64_MAX - accepted_ms, offset, score, reached_ms, action)
-        author = _BEFORE_AUTHOR + by.encode() if by else b""
-        return (int(self.is_correction), at_ms, key + b"\0" + numbers + reason.encode() + author)
+        tail = reason.encode() + (_BEFORE_AUTHOR + by.encode() if by else b"") + data
+        return (int(self.is_correction), at_ms, key + b"\0" + numbers + tail)
 
 
 def adjustment_in(value: Value | None) -> Adjustment | None:
@@ -104,8 +107,9 @@ def adjustment_in(value: Value | None) -> Adjustment | None:
     inverted_ms, offset, score, reached_ms, action = _NUMBERS.unpack_from(rest)
     if action >= len(_ACTIONS) or bool(action) != value[0]:
         return None
-    text, _, author = rest[_NUMBERS.size :].partition(_BEFORE_AUTHOR)
-    reason, by = text.decode(errors="replace"), author.decode(errors="replace")
-    accepted_ms = INT64_MAX - inverted_ms
-    fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, accepted_ms, reason, by)
-    return tuple.__new__(Adjustment, fields)  # skips a Python call per imported member
+    reason, by, data = "", "", rest[_NUMBERS.size :]
+    if action:
+        text, _, author = data.partition(_BEFORE_AUTHOR)
+        reason, by, data = text.decode(errors="replace"), author.decode(errors="replace"), b""
+    fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, INT64_MAX - inverted_ms)
+    return tuple.__new__(Adjustment, (*fields, reason, by, data))  # skips a Python call per import

@@ -31,6 +31,8 @@ class ImportRows(NamedTuple):
     indexes: list[int]
     media: str
     dry_run: bool
+    replace: bool = False
+    by: str = ""
 
 
 class ImportReceipt(NamedTuple):
@@ -88,7 +90,7 @@ async def _import_here(region: Region, rows: ImportRows) -> ImportReceipt:
         receipt = await region.queue.submit(
             ImportResults(group, rows.dry_run)
             if rows.window is None
-            else ImportScores(group, rows.dry_run, rows.window)
+            else ImportScores(group, rows.dry_run, rows.window, rows.replace, rows.by)
         )
         assert isinstance(receipt.answer, Imported)
         summary.add(receipt.answer)

@@ -34,6 +34,8 @@ from agent.replica.operation import Corrected, Operation
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
 
+AUTHOR_CHARACTERS_MAX = 64  # keeps the cell within BODY_BYTES_MAX
+
 
 @dataclass(frozen=True, slots=True)
 class Correct(Operation):
@@ -69,7 +71,7 @@ class Correct(Operation):
         if at_ms is None:
             at_ms = max(_next_ms(batch, board, owner) for owner in owners.values())
         action, score = Action.REMOVED if target is None else Action.SET, target or 0
-        by = "" if batch.state.ring.agents_lacking(AUTHORS) else self.by
+        by = "" if batch.state.ring.agents_lacking(AUTHORS) else self.by[:AUTHOR_CHARACTERS_MAX]
         correction = Adjustment(
             action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason, by
         )

@@ -14,6 +14,7 @@ COLUMNS = "columns"
 BEST_OF = "best_of"
 CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 AUTHORS = "authors"  # a correction records the name of its token
+IMPORTED_DATA = "imported_data"  # an imported score carries `data`
 
 FEATURES = frozenset(
     {
@@ -24,5 +25,6 @@ FEATURES = frozenset(
         BEST_OF,
         CALENDARS,
         AUTHORS,
+        IMPORTED_DATA,
     }
 )

@@ -6,14 +6,24 @@ from collections import Counter
 from dataclasses import dataclass
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import Group, Note, ReadSet, count_each, errors_of
+from agent.boards.rules.base import Group, Note, ReadSet, Standing, count_each, errors_of
 from agent.boards.rules.best_latest import Register
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, Action, Adjustment, adjustment_in
+from agent.crdt import body, hybrid_clock
+from agent.crdt.adjustment import (
+    ADJUSTMENT_SLOT,
+    IMPORT_DATA_BYTES_MAX,
+    OVERLAY_SLOT,
+    Action,
+    Adjustment,
+    adjustment_in,
+)
+from agent.crdt.cell import MemberKey
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
-from agent.entry import Entry, name_bytes, time_ms
+from agent.entry import Entry, Score, name_bytes, time_ms
 from agent.errors import Malformed, Refused
 from agent.replica.corrections import (
+    Correct,
     adjustable_board,
     adjustment_slot,
     check_member,
@@ -23,10 +33,13 @@ from agent.replica.corrections import (
     write_adjustment,
 )
 from agent.replica.entries import Write, take_effect
+from agent.replica.features import IMPORTED_DATA
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
+
+REPLACED = "replaced by an import"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +59,15 @@ class _Import(Operation):
 
 @dataclass(frozen=True, slots=True)
 class ImportScores(_Import):
-    """Replace the imported score of members in one window."""
+    """Replace the imported score of members in one window.
+
+    replace: correct the members whose entries or correction would give them another score.
+    by: the name of the token, for those corrections.
+    """
 
     window: str
+    replace: bool = False
+    by: str = ""
 
     def _target(self, batch: WriteBatch) -> tuple[Board, bytes]:
         board = adjustable_board(batch.state, self.group.board)
@@ -67,44 +86,97 @@ class ImportScores(_Import):
         return ReadSet({(*owner, slot) for owner in owners for slot in slots})
 
     def apply(self, batch: WriteBatch) -> Imported:
-        """Import every valid row whose member has no correction."""
+        """Import every valid row."""
         board, space = self._target(batch)
         if not self.dry_run:
             mark_board(batch, board, removal=False)
         summary, join = Imported(), Join(batch)
         for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
             try:
-                self._import(join, board, space, entry, summary)
+                self._import(join, board, space, (index, entry), summary)
             except Refused as error:
                 summary.refused += errors_of([(index, error)])
         return summary
 
     def _import(
-        self, join: Join, board: Board, space: bytes, entry: Entry, summary: Imported
+        self, join: Join, board: Board, space: bytes, row: tuple[int, Entry], summary: Imported
     ) -> None:
+        index, entry = row
         assert entry.score is not None
         batch, rule, member = join.batch, board.scoring, name_bytes(entry.member)
         check_member(batch, member)
         score = stored_score(board, entry.score)
         reached_ms = NEVER_MS if entry.at is None else time_ms(entry.at, batch.now_ms)
+        data = _packed_data(batch.state, board, entry)
         key = (space, member, adjustment_slot(board))
         known = adjustment_in(batch.value(key))
-        if known is not None and known.is_correction:
+        is_corrected = known is not None and known.is_correction
+        live = _live_standing(batch, board, (space, member), known)
+        if self.replace and (is_corrected or live is not None):
+            if live is not None and live.score == score and data in (b"", live.data):
+                summary.unchanged += 1
+                return
+            if not self.dry_run:
+                self._correct(batch, board, (space, member), entry.score, data)
+            summary.imported += 1
+            return
+        if is_corrected:
             summary.superseded += 1
             return
+        if rule.register is None and live is not None and live[:2] == (score, reached_ms):
+            summary.repeats_live.append(index)
         at_ms = batch.now_ms if known is None else max(batch.now_ms, known.at_ms + 1)
-        new = Adjustment(Action.IMPORTED, at_ms, score, 0 if rule.register else score, reached_ms)
+        offset = 0 if rule.register else score
+        new = Adjustment(Action.IMPORTED, at_ms, score, offset, reached_ms, data=data)
         if not self.dry_run:  # an unchanged row too: it must replace imports not yet received
             write_adjustment(join, key, new)
-        if isinstance(rule, Register) and batch.row((space, member, rule.register.to_bytes())):
+        if isinstance(rule, Register) and live is not None:
             standing = rule.adjusted(new, lambda slot: batch.value((space, member, slot)))
             if standing is not None and standing.score != score:
                 summary.superseded += 1
                 return
-        if known is not None and (known.score, known.reached_ms) == (score, reached_ms):
+        if known is not None and known._replace(at_ms=at_ms) == new:
             summary.unchanged += 1
         else:
             summary.imported += 1
+
+    def _correct(
+        self, batch: WriteBatch, board: Board, owner: MemberKey, score: Score, data: bytes
+    ) -> None:
+        Correct(board.name, owner[1], score, self.window, reason=REPLACED, by=self.by).apply(batch)
+        if data:  # a correction has none, but an equal entry that follows it does
+            known = adjustment_in(batch.value((*owner, OVERLAY_SLOT)))
+            assert known is not None
+            if board.scoring.register is Kind.LATEST:
+                value = (hybrid_clock.of_ms(known.at_ms), known.score, data)
+            else:
+                sign = -1 if board.scoring.settings.low else 1
+                value = (sign * known.score, -known.at_ms, data)
+            batch.write((*owner, known.since_slot), value)
+
+
+def _live_standing(
+    batch: WriteBatch, board: Board, owner: MemberKey, known: Adjustment | None
+) -> Standing | None:
+    """The member's standing, unless an import alone accounts for it."""
+    rule, is_corrected = board.scoring, known is not None and known.is_correction
+    if isinstance(rule, Register):
+        if is_corrected or batch.row((*owner, rule.register.to_bytes())):
+            return rule.standing_from(lambda slot: batch.value((*owner, slot)))
+        return None
+    total = batch.total(owner)
+    if total is not None and (is_corrected or total.score != (known.offset if known else 0)):
+        return rule.standing(total)
+    return None
+
+
+def _packed_data(state: State, board: Board, entry: Entry) -> bytes:
+    if entry.data is None:
+        return b""
+    if board.scoring.register is None:
+        raise Malformed("a board with rule 'sum' does not store data", field="data")
+    state.ring.require(IMPORTED_DATA)
+    return body.pack(entry.data, "data", IMPORT_DATA_BYTES_MAX)
 
 
 @dataclass(frozen=True, slots=True)

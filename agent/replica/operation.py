@@ -58,6 +58,7 @@ class Imported:
     superseded: int = 0
     closed: dict[str, int] = field(default_factory=dict)
     refused: list[EntryError] = field(default_factory=list)
+    repeats_live: list[int] = field(default_factory=list)
 
     def add(self, other: Imported) -> None:
         """Include the outcome of further rows."""
@@ -65,6 +66,7 @@ class Imported:
         self.unchanged += other.unchanged
         self.superseded += other.superseded
         self.refused += other.refused
+        self.repeats_live += other.repeats_live
         for window, rows in other.closed.items():
             self.closed[window] = self.closed.get(window, 0) + rows
 

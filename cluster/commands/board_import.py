@@ -21,6 +21,11 @@ from cluster.commands.terminal import dry_run_option
 @click.option("--redis-key", help="Sorted set to read when SOURCE is a Redis URL.")
 @click.option("--window", help="Name or ID of the window that receives the scores. Default: all.")
 @click.option("--results", is_flag=True, help="Rows are dated results, not current scores.")
+@click.option(
+    "--replace", is_flag=True, help="Set each member's score, overriding entries and corrections."
+)
+@click.option("--round", "rounding", is_flag=True, help="Round scores to the board's decimals.")
+@click.option("--durations", is_flag=True, help="Read clock times such as 1:23.456 as seconds.")
 @click.option("--member-column", help="Column of member IDs. Default: member.")
 @click.option(
     "--score-column",
@@ -32,7 +37,13 @@ from cluster.commands.terminal import dry_run_option
     help="Column of times. Default: at or reached_at; with --results also timestamp or date.",
 )
 @click.option("--id-column", help="With --results: column of result IDs, unique per member.")
-@click.option("--data-column", help="With --results: column of JSON to store with each score.")
+@click.option("--data-column", help="Column of JSON to store with each score. Default: data.")
+@click.option("--no-data", is_flag=True, help="Ignore the data column.")
+@click.option(
+    "--total-row",
+    type=click.Choice(["skip", "keep"]),
+    help="How to treat a last row that holds the sum of the others. Default: reject it.",
+)
 @decimal_mark_option
 @date_order_option
 @click.option(
@@ -47,7 +58,7 @@ from cluster.commands.terminal import dry_run_option
 @dry_run_option
 @api_options
 def import_board(api: Api, **options: Any) -> None:
-    """Import scores into BOARD from SOURCE: a CSV or JSON Lines file, or a Redis URL.
+    """Import scores into BOARD from SOURCE: a CSV or JSON file, - for stdin, or a Redis URL.
 
     The whole source is validated before anything is written. Repeating an import, in any region,
     counts once; run an interrupted import again to finish it.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
 from datetime import UTC, tzinfo
 from pathlib import Path
@@ -16,12 +16,13 @@ import msgspec
 
 from agent.boards.definition import Definition
 from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, plural, progress_bar
+from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
 from cluster.commands.transfer.importing import Import, Summary
-from cluster.commands.transfer.sources import FileSource, RedisSource, Source, Validator
+from cluster.commands.transfer.sources import FileSource, RedisSource, Source
 from cluster.commands.transfer.spool import Spool
-from cluster.tables.records import Field
-from cluster.tables.table import Conventions
+from cluster.commands.transfer.validation import Validator
+from cluster.tables.records import NULLS, Field, InputError, rereadable
+from cluster.tables.table import Conventions, Table
 
 CLOSED_SHOWN_MAX = 10
 
@@ -38,6 +39,9 @@ class _FileOptions:
     date_order: str | None
     timezone: str | None
     spaces: str | None
+    durations: bool
+    no_data: bool
+    total_row: str | None
 
 
 def run_import(
@@ -47,34 +51,54 @@ def run_import(
     redis_key: str | None,
     window: str | None,
     dry_run: bool,
+    replace: bool,
+    rounding: bool,
     **file_options: Any,
 ) -> None:
     """Run the command."""
     options = _FileOptions(**file_options)
     _check_usage(source, redis_key, window, options)
+    if replace and options.results:
+        raise click.UsageError("--replace cannot be combined with --results")
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
-    validator = Validator(definition, results=options.results)
-    reader: Source
-    if redis_key is None:
-        fields, zone = _fields(options, validator.format.names), _zone(options, definition)
-        conventions = Conventions(options.decimal_mark, options.date_order, zone, options.spaces)
-        reader = FileSource(Path(source), fields, conventions, validator, results=options.results)
-    elif validator.format.columns:
+    validator = Validator(definition, results=options.results, rounding=rounding)
+    if redis_key is not None and validator.format.columns:
         raise CommandError(
             f"board {board!r} has columns, but a sorted set has one score per member"
         )
-    else:
-        reader = RedisSource(source, redis_key, validator)
     target = None if options.results else window or "all"
     content_keys = options.results and not options.id_column
     try:
-        with closing(Spool(content_keys=content_keys)) as spool, progress_bar() as progress:
-            job = Import(api, board, target, validator.format, reader, progress)
+        with ExitStack() as stack:
+            reader: Source
+            if redis_key is None:
+                reader = _file_source(stack, Path(source), options, validator)
+            else:
+                reader = RedisSource(source, redis_key, validator)
+            spool = stack.enter_context(closing(Spool(content_keys=content_keys)))
+            progress = stack.enter_context(progress_bar())
+            job = Import(api, board, target, definition, reader, progress, replace)
             summary = job.run(spool, dry_run=dry_run)
+    except InputError as error:
+        raise CommandError(str(error)) from None
     except sqlite3.Error as error:
         hint = "set TMPDIR to a directory with free space"
         raise CommandError(f"cannot spool the source: {error}", hint) from None
+    summary.rounded = validator.rounded
+    for warning in summary.warnings:
+        say(f"warning: {safe(warning)}", err=True)
     api.show(asdict(summary), lambda: _report(summary))
+
+
+def _file_source(
+    stack: ExitStack, path: Path, options: _FileOptions, validator: Validator
+) -> FileSource:
+    fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
+    conventions = Conventions(
+        options.decimal_mark, options.date_order, zone, options.spaces, options.durations
+    )
+    file, name = stack.enter_context(rereadable(path))
+    return FileSource(Table(file, fields, conventions, name), validator, options.total_row)
 
 
 def _check_usage(
@@ -90,8 +114,10 @@ def _check_usage(
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
     if options.results and window:
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
-    if not options.results and (options.id_column or options.data_column):
-        raise click.UsageError("--id-column and --data-column require --results")
+    if options.id_column and not options.results:
+        raise click.UsageError("--id-column requires --results")
+    if options.data_column and options.no_data:
+        raise click.UsageError("--data-column cannot be combined with --no-data")
 
 
 def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
@@ -109,10 +135,20 @@ def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
     for name, header in headers.items():
         option = f"--score-column {name}=HEADER" if columns else "--score-column"
         fields[name] = Field((header,), option=option)
-    times = ("at", "reached_at", "timestamp", "date") if options.results else ("at", "reached_at")
-    fields["at"] = Field(times, options.results, "--at-column")
-    named = {"at": options.at_column, "key": options.id_column, "data": options.data_column}
-    return fields | {name: Field((header,)) for name, header in named.items() if header}
+    times: tuple[str, ...] = (
+        "at",
+        "reached_at",
+        *(("timestamp", "date") if options.results else ()),
+    )
+    times = (options.at_column,) if options.at_column else times
+    is_required = options.results or bool(options.at_column)
+    fields["at"] = Field(times, is_required, "--at-column", (*NULLS, "null"))
+    if options.id_column:
+        fields["key"] = Field((options.id_column,))
+    if not options.no_data:
+        header, is_named = options.data_column or "data", bool(options.data_column)
+        fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=not is_named)
+    return fields
 
 
 def _zone(options: _FileOptions, definition: Definition) -> tzinfo | None:
@@ -134,6 +170,7 @@ def _report(summary: Summary) -> str:
         "already imported": summary.unchanged,
         "repeated in the source": summary.duplicates,
         "superseded by a correction, or by a better or newer score": summary.superseded,
+        "rounded": summary.rounded,
         "skipped: the member was erased": summary.erased,
         "skipped: no open window contains the date": summary.too_late,
     }

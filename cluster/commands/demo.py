@@ -21,9 +21,9 @@ from cluster.commands.table_options import date_order_option, decimal_mark_optio
 @click.option(
     "--input",
     "input_file",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="Replay a CSV or JSON Lines file with the columns region, board, member, add or"
-    " score, and optionally at and data.",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
+    help="Replay a CSV or JSON file, or - for standard input, with the columns region, board,"
+    " member, add or score, and optionally at and data.",
 )
 @click.option(
     "--boards",

@@ -11,6 +11,6 @@ decimal_mark_option = click.option(
 )
 date_order_option = click.option(
     "--date-order",
-    type=click.Choice(["dmy", "mdy"]),
-    help="Order of day and month in the input file. Default: inferred from the column.",
+    type=click.Choice(["dmy", "mdy", "ymd"]),
+    help="Order of day, month and year in the input file. Default: inferred from the column.",
 )

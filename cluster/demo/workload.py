@@ -2,8 +2,7 @@
 
 There are two inputs: the departures of New York's three airports (departures.py), and own files.
 
-Own files are CSV with a header, or JSON lines (`.jsonl`, `.ndjson`, `.json`), plain or `.gz`, with
-the columns
+Own files are CSV with a header, JSON Lines or a JSON array, plain or `.gz`, with the columns
 
     region   the region that takes the write (at most 8; lower-cased, `A-Z a-z 0-9 . _ -`)
     board    the board it is for
@@ -36,12 +35,13 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
-from cluster.tables.records import Field, InputError, Record
+from cluster.tables.records import NULLS, Field, InputError, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 REGIONS_MAX = 8
+_NULLS = dict.fromkeys(("add", "score", "at", "data"), (*NULLS, "null"))
 _FIELDS = {
-    name: Field((name,), required=name in ("region", "board"))
+    name: Field((name,), required=name in ("region", "board"), nulls=_NULLS.get(name, ()))
     for name in ("region", "board", "member", "add", "score", "at", "data")
 }
 _DEFAULT_AT_MS = 1_577_836_800_000
@@ -125,18 +125,20 @@ class OwnInput:
         self.skipped = 0
         regions: dict[str, None] = {}
         self.boards: dict[str, BoardSpec] = {}
-        table = Table(path, _FIELDS, Conventions(decimal_mark, date_order, spaces="keep"))
-        for record in table.records:
-            row = _own_row(table, record, given, self.boards)
-            if row is None:
-                self.skipped += 1
-                continue
-            regions.setdefault(row.region)
-            self._rows.append(row)
+        conventions = Conventions(decimal_mark, date_order, spaces="keep")
+        with rereadable(path) as (file, name):
+            table = Table(file, _FIELDS, conventions, name)
+            for record in table.records:
+                row = _own_row(table, record, given, self.boards)
+                if row is None:
+                    self.skipped += 1
+                    continue
+                regions.setdefault(row.region)
+                self._rows.append(row)
         if not self._rows:
-            raise InputError(f"{path}: contains no rows")
+            raise InputError(f"{name}: contains no rows")
         if len(regions) > REGIONS_MAX:
-            raise InputError(f"{path}: has {len(regions)} regions; the maximum is {REGIONS_MAX}")
+            raise InputError(f"{name}: has {len(regions)} regions; the maximum is {REGIONS_MAX}")
         self.regions: tuple[str, ...] = tuple(regions)
         self.rows_total = len(self._rows)
 
@@ -169,7 +171,7 @@ def _own_row(
     boards: dict[str, BoardSpec],
 ) -> Row | None:
     """Parse one row, and add its board to `boards`; None for a row that adds 0."""
-    place, values = f"{table.records.path}:{record.line}", record.values
+    place, values = f"{table.records.name}:{record.line}", record.values
     region = table.text(record, "region").lower()
     board, member = table.text(record, "board"), table.text(record, "member")
     if not _REGION.fullmatch(region):

@@ -1,1 +1,1 @@
-"""Reads CSV and JSON Lines files as spreadsheets and scripts save them."""
+"""Reads CSV and JSON files as spreadsheets and scripts save them."""

@@ -1,16 +1,17 @@
 """Reads a file's cells as text, numbers and times, without guessing.
 
-`1,234` and `01/02/2026` have two readings. An option selects one, or else the other values of the
-column do. If they don't, the value is rejected.
+`1,234` and `01/02/2026` have several readings. An option selects one, or else the other values
+of the column do. If they don't, the value is rejected.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, tzinfo
+from datetime import UTC, date, datetime, tzinfo
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,20 +29,27 @@ class Conventions:
     date_order: str | None = None
     zone: tzinfo | None = UTC
     spaces: str | None = None
+    durations: bool = False
 
 
 class Table:
-    """Typed access to `records`. Every failure is an InputError with line, column and cause."""
+    """Typed access to `records`. Every failure is an InputError with line, column and cause.
 
-    def __init__(self, path: Path, fields: Mapping[str, Field], conventions: Conventions) -> None:
-        self.records = Records(path, fields)
+    `path` may be read more than once; see `rereadable`.
+    """
+
+    def __init__(
+        self, path: Path, fields: Mapping[str, Field], conventions: Conventions, name: str = ""
+    ) -> None:
+        self.records = Records(path, fields, name)
+        self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
-        self._evidence: dict[str, set[str]] = {}
+        self._evidence: dict[str, set[frozenset[str]]] = {}
 
     def error(self, record: Record, field: str, cause: str) -> InputError:
         """Build the error for one cell."""
         header = self.records.headers.get(field, field)
-        return InputError(f"{self.records.path}:{record.line}: {header}: {cause}")
+        return InputError(f"{self.records.name}:{record.line}: {header}: {cause}")
 
     def text(self, record: Record, field: str) -> str:
         """Read a name or ID. A JSON integer keeps all its digits."""
@@ -64,13 +72,15 @@ class Table:
         if text.isdecimal() and len(text) < 20:
             return int(text)
         try:
-            readings = number_readings(text)
+            readings = self._read_number(text)
         except ValueError as error:
             raise self._invalid(record, field, error) from None
         if mark is None and len(set(readings.values())) > 1:
-            marks = self._conventions_in(field, number_readings)
-            if not marks and decimals >= 3 and "." in text and self.records.delimiter == ",":
-                marks = {"."}  # standard CSV, as `board export` writes it
+            marks = self._conventions_in(field, self._read_number, readings)
+            if len(marks) > 1 and decimals >= 3:
+                is_standard = "." in text and self.records.delimiter == ","  # as in `board export`
+                if is_standard or self._conventions.durations:
+                    marks = {"." if "." in text else ","}
             if len(marks) != 1:
                 cause = f"is ambiguous ({readings['.']} or {readings[',']}); pass --decimal-mark"
                 raise self._invalid(record, field, cause)
@@ -80,18 +90,26 @@ class Table:
         return readings[mark or min(readings)]
 
     def time_ms(self, record: Record, field: str) -> int:
-        """Read a time as Unix milliseconds."""
+        """Read a time as Unix milliseconds. A date alone means midnight."""
+        return self.time_and_date(record, field)[0]
+
+    def time_and_date(self, record: Record, field: str) -> tuple[int, date | None]:
+        """As `time_ms`; also return the date if the cell has no time of day."""
         try:
             readings = time_readings(str(self._value(record, field)))
-            order = self._conventions.date_order
-            if order is None and len(set(readings.values())) > 1:
-                orders = self._conventions_in(field, time_readings)
-                if len(orders) != 1:
-                    raise self._invalid(record, field, "is ambiguous; pass --date-order dmy or mdy")
-                (order,) = orders
-            if order is not None and order not in readings:
-                raise self._invalid(record, field, f"does not match --date-order {order}")
-            return unix_ms(readings[order or min(readings)], self._conventions.zone)
+            order, orders = self._conventions.date_order, set(readings)
+            if order is not None:
+                if order not in readings:
+                    raise self._invalid(record, field, f"does not match --date-order {order}")
+                orders = {order}
+            elif len(set(readings.values())) > 1:
+                orders = self._conventions_in(field, time_readings, readings) or orders
+            moment, *others = {readings[order] for order in orders}
+            if others:
+                choices = " or ".join(sorted(orders))
+                raise self._invalid(record, field, f"is ambiguous; pass --date-order {choices}")
+            day = None if isinstance(moment, datetime) else moment
+            return unix_ms(moment, self._conventions.zone), day
         except ValueError as error:
             raise self._invalid(record, field, error) from None
 
@@ -111,14 +129,15 @@ class Table:
     def _invalid(self, record: Record, field: str, cause: object) -> InputError:
         return self.error(record, field, f"{record.values[field]!r:.60} {cause}")
 
-    def _conventions_in(self, field: str, read: Callable[[str], Mapping[str, object]]) -> set[str]:
-        """Scan a column once for the conventions that its unambiguous values require."""
+    def _conventions_in(
+        self, field: str, read: Callable[[str], Mapping[str, object]], candidates: Iterable[str]
+    ) -> set[str]:
+        """Return the `candidates` that fit every value of a column, which is scanned once."""
         if field not in self._evidence:
-            required = self._evidence[field] = set()
-            path = self.records.path  # a pipe cannot be read twice
-            for record in Records(path, self.records.fields) if path.is_file() else ():
+            evidence = self._evidence[field] = set()
+            records = self.records
+            for record in Records(records.path, records.fields, records.name):
                 with suppress(ValueError):
-                    value = record.values.get(field)
-                    if isinstance(value, str) and len(readings := read(value)) == 1:
-                        required.update(readings)
-        return self._evidence[field]
+                    if isinstance(value := record.values.get(field), str):
+                        evidence.add(frozenset(read(value)))
+        return set(candidates).intersection(*self._evidence[field])

@@ -1,24 +1,53 @@
-"""Keeps names intact in CSV cells. A leading apostrophe marks a cell as literal text."""
+"""Keeps text intact in CSV cells. A leading apostrophe marks a cell as literal text.
+
+A spreadsheet that is set to another separator ignores quotes in the middle of what it takes for a
+cell, so a formula after any common separator gets an apostrophe too. agent/console/paging.js writes
+the same format.
+"""
 
 from __future__ import annotations
 
+import json
 import re
+from typing import Any
 
-_ROUNDED_ID = re.compile(r"\d([.,]\d+)?E\+\d\d")
+_ROUNDED_ID = re.compile(r"\d(([.,]\d+)?[eE]\+|[.,]\d+[eE])\d{2,3}")
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
 _FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")  # also in full width
+_AFTER_SEPARATOR = r"(?<=[;|\t\r\n])"
+_BEFORE_FORMULA = rf"""(?=['" ]*[{re.escape("".join(_FORMULA_STARTS))}])"""
+_INNER_FORMULA = re.compile(_AFTER_SEPARATOR + _BEFORE_FORMULA)
+_INNER_APOSTROPHE = re.compile(f"{_AFTER_SEPARATOR}'{_BEFORE_FORMULA}")
+_SEPARATOR = re.compile(r'[,;|"\s]')
 _ERRORS = frozenset(("#NAME?", "#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NUM!", "#ERROR!"))
 
 
 def escape(text: str) -> str:
     """Return a cell that a spreadsheet does not evaluate and that `unescape` restores."""
-    return f"'{text}" if _needs_escape(text) else text
+    guarded = _INNER_FORMULA.sub("'", text)
+    return f"'{guarded}" if guarded != text or _needs_escape(text) else text
+
+
+def json_cell(value: Any) -> str:
+    """Return JSON without semicolons, pipes, tabs or line breaks; an empty cell for None."""
+    text = "" if value is None else json.dumps(value)
+    return text.replace(";", r"\u003b").replace("|", r"\u007c")
+
+
+def csv_line(cells: list[str]) -> str:
+    """Join cells with commas. If any could be split, all are quoted, so the line starts quoted."""
+    if _SEPARATOR.search("".join(cells)):
+        cells = ['"' + cell.replace('"', '""') + '"' for cell in cells]
+    return ",".join(cells) + "\r\n"
 
 
 def unescape(cell: str, spaces: str | None) -> str:
     """Return a cell's text. Surrounding `spaces` are kept, trimmed or, if None, a ValueError."""
-    if cell.startswith("'") and _needs_escape(cell):
-        return cell[1:]
+    if cell.startswith("'"):
+        if escape(text := _INNER_APOSTROPHE.sub("", cell[1:])) == cell:
+            return text
+        if _needs_escape(cell):  # typed by hand, or exported by 0.2.0
+            return cell[1:]
     if formula := _TEXT_FORMULA.fullmatch(cell):
         return formula[1]
     if _is_corrupt(cell):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from functools import lru_cache
@@ -17,11 +18,22 @@ _CLOCK = re.compile(
 )
 _ORNAMENTS = re.compile(r"^(MON|TUE|WED|THU|FRI|SAT|SUN)[A-Z]*|(?<=\d)(ST|ND|RD|TH)|(?<=SEP)T\b")
 _UNAMBIGUOUS = ("%Y %m %d", "%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y", "%d %b %y", "%Y %b %d")
-_LAYOUTS = {"dmy": ("%d %m %Y", "%d %m %y"), "mdy": ("%m %d %Y", "%m %d %y")}
+_LAYOUTS = {
+    "dmy": ("%d %m %Y", "%d %m %y"),
+    "mdy": ("%m %d %Y", "%m %d %y"),
+    "ymd": ("%y %m %d",),
+}
+_GERMAN_SHORT = re.compile(
+    r"\d\d\.\d\.\d\d"
+)  # `17.5.26`; dotted dates that start with the year pad
+_DATE_CHARS_MAX = len("YYYY-MM-DD")
 
 
-def time_readings(text: str) -> dict[str, datetime]:
-    """Return the time under each date order (`dmy`, `mdy`) that fits, or raise ValueError."""
+def time_readings(text: str) -> Mapping[str, date]:
+    """Return the time under each date order that fits, or raise ValueError.
+
+    The value is a `datetime` only if the text has a time of day.
+    """
     text = _COMPACT.sub(r"\1T\2", " ".join(text.upper().split()))
     with suppress(ValueError):
         if _UNIX.fullmatch(text):
@@ -29,18 +41,24 @@ def time_readings(text: str) -> dict[str, datetime]:
             ms = round(number * 1_000 if number < _UNIX_SECONDS_MAX else number)
             return dict.fromkeys(_LAYOUTS, _EPOCH + timedelta(milliseconds=ms))
         if not text[:9].isdecimal() or len(text) == len("YYYYMMDD"):
-            return dict.fromkeys(_LAYOUTS, datetime.fromisoformat(text))
+            kind = date if len(text) <= _DATE_CHARS_MAX else datetime
+            return dict.fromkeys(_LAYOUTS, kind.fromisoformat(text))
     with suppress(ValueError):
         clock = _CLOCK.search(text)
         days = _dates(text[: clock.start()] if clock else text)
+        if days and clock:
+            return {
+                order: datetime.combine(day, _time_of_day(clock)) for order, day in days.items()
+            }
         if days:
-            of_day = _time_of_day(clock) if clock else time()
-            return {order: datetime.combine(day, of_day) for order, day in days.items()}
+            return days
     raise ValueError("is not a date; use RFC 3339, for example 2026-11-30T13:00:00Z")
 
 
-def unix_ms(moment: datetime, zone: tzinfo | None) -> int:
+def unix_ms(moment: date, zone: tzinfo | None) -> int:
     """Convert a time, which is in `zone` unless it has an offset; ValueError if ambiguous."""
+    if not isinstance(moment, datetime):
+        moment = datetime.combine(moment, time())
     if moment.tzinfo is None:
         if zone is None:
             raise ValueError("has no UTC offset and the board uses local time; pass --timezone")
@@ -59,8 +77,8 @@ def _dates(text: str) -> dict[str, date]:
             with suppress(ValueError):
                 days[order] = datetime.strptime(words, layout).replace(tzinfo=UTC).date()
                 break
-    if re.fullmatch(r"\d\d-\d\d-\d\d", text):  # the year could be first or last
-        return {}
+    if _GERMAN_SHORT.fullmatch(text) and "dmy" in days:
+        days.pop("ymd", None)
     return days
 
 

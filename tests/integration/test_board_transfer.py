@@ -30,6 +30,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 NAMES = ["=1+1", "'=1+1", "'t", "007", "9223372036854775807", " x ", 'a,"b"\r\nc', "zoë", "1E+18"]
+NAMES += ["x;=1+1;y", "1.5e+018"]
 COLUMNS = [
     {"name": "points", "min": 0, "max": 9},
     {"name": "lap_time", "min": -9, "max": 99, "order": "low", "decimals": 3},
@@ -165,14 +166,131 @@ async def test_round_trip(regions, cli, tmp_path, board, suffix, definition, sco
     assert await entries(regions, f"{board}-copy") == original
 
 
-async def test_data_round_trips_as_results(regions, cli, file):
-    for board in ("karts", "karts-copy"):
-        await regions.define(board, rule="latest")
-    await regions.write("a", "karts", member="ann", score=1, data={"kart": "é"}, at=at(days=-99))
-    original = await entries(regions, "karts")
-    await cli.says("board", "export", "karts", "--output", file)
-    await cli.says("board", "import", "karts-copy", file, "--results", "--data-column=data")
-    assert await entries(regions, "karts-copy") == original
+@pytest.mark.parametrize("rule", ["best", "latest"])
+@pytest.mark.parametrize(
+    ("suffix", "options"), [("csv", []), ("jsonl", []), ("csv", ["--results"])]
+)
+async def test_data_round_trips(regions, cli, tmp_path, rule, suffix, options):
+    board, file = f"karts-{rule}-{suffix}-{len(options)}", tmp_path / f"out.{suffix}"
+    for name in (board, f"{board}-copy"):
+        await regions.define(name, rule=rule)
+    for n, data in enumerate([{"kart": "é;=1"}, "NULL", "", 0, None, ["x" * 900]]):
+        await regions.write("a", board, member=f"m{n}", score=n, data=data, at=at(days=-99))
+    original = await entries(regions, board)
+    await cli.says("board", "export", board, "--output", file)
+    await cli.says("board", "import", f"{board}-copy", file, *options)
+    assert await entries(regions, f"{board}-copy") == original
+    assert (await cli.answers("board", "import", f"{board}-copy", file, *options))["unchanged"] == 6
+
+
+async def test_data_that_cannot_be_stored_is_reported(regions, cli, file):
+    await regions.define("no-data", rule="sum")
+    await regions.define("some-data", rule="best")
+    file.write_text("member,score,data\nann,1,2026-11-30\n")
+    for board in ("no-data", "some-data"):
+        assert len((await cli.answers("board", "import", board, file))["warnings"]) == 1
+    assert not (await cli.answers("board", "import", board, file, "--at-column=Data"))["warnings"]
+    file.write_text(json.dumps([{"member": "ann", "score": 2, "data": "x" * 1_000}]))
+    assert "--no-data" in await cli.fails("board", "import", board, file)
+    await cli.says("board", "import", board, file, "--no-data")
+    assert await scores(regions, board) == {"ann": 2}
+
+
+async def test_edited_export_needs_replace(regions, cli, file):
+    await regions.define("edited", rule="sum", windows=[{"name": "all"}, {"name": "day"}])
+    file.write_text(f"member,score,at\nann,400,{at(days=-1)}\ncy,9,{at(days=-1)}\n")
+    await cli.says("board", "import", "edited", file)
+    assert (await cli.answers("board", "import", "edited", file))["unchanged"] == 2
+    for member, amount in {"ann": 100, "bob": 70}.items():
+        await regions.write("a", "edited", member=member, add=amount, at=at(minutes=-5))
+    ann = (await entries(regions, "edited"))[0]
+    await cli.says("board", "export", "edited", "--output", file)
+    file.write_text(file.read_text().replace(",70,", ",75,") + "4,dee,1,\n")
+    assert "--replace" in await cli.fails("board", "import", "edited", file)
+    preview = await cli.answers("board", "import", "edited", file, "--replace", "--dry-run")
+    assert (preview["imported"], preview["unchanged"]) == (2, 2)
+    assert await scores(regions, "edited") == {"ann": 500, "bob": 70, "cy": 9}
+    async with regions.parted("b"):
+        for region in "ab":
+            await Cli(regions.ring[region]).says("board", "import", "edited", file, "--replace")
+    assert await scores(regions, "edited") == {"ann": 500, "bob": 75, "cy": 9, "dee": 1}
+    assert (await entries(regions, "edited"))[0] == ann
+    assert await scores(regions, "edited", "day") == {"ann": 100, "bob": 70}
+
+
+@pytest.mark.parametrize(("rule", "order"), [("best", "high"), ("best", "low"), ("latest", "high")])
+async def test_replace_overrides_entries_and_corrections(regions, cli, file, rule, order):
+    board = f"replaced-{rule}-{order}"
+    await regions.define(board, rule=rule, order=order)
+    await regions.write("a", board, member="ann", score=50)
+    for score, data in ((40, 1), (60, 2), (60, 3)):
+        file.write_text(f"member,score,data\nann,{score},{data}\n")
+        await cli.says("board", "import", board, file, "--replace")
+        assert [(r["score"], r["data"]) for r in await entries(regions, board)] == [(score, data)]
+
+
+async def test_file_order_breaks_ties_on_latest(regions, cli, file):
+    await regions.define("elo", rule="latest", windows=[{"name": "all"}, {"name": "day"}])
+    rows = [("ann", 1510, "2026-11-30"), ("bob", 9, "2026-11-29T23:59:59.999Z")]
+    rows += [("bob", 8, rows[1][2]), ("cy", 1, at(milliseconds=-9))]
+    rows += [("cy", score, at(milliseconds=-10)) for score in (7, 8, 9)]
+    for score in (1500, 1520, 1500):
+        rows.append(("ann", score, "2026-11-30"))
+        file.write_text("member,score,at\n" + "".join(f"{m},{n},{t}\n" for m, n, t in rows))
+        summary = await cli.answers("board", "import", "elo", file, "--results")
+        assert summary["imported"] + summary["unchanged"] + summary["superseded"] == len(rows)
+        assert await scores(regions, "elo") == {"ann": score, "bob": 8, "cy": 1}
+    assert await scores(regions, "elo", "day") == {"ann": 1500, "cy": 1}
+
+
+@pytest.mark.parametrize("keyed", [False, True])
+async def test_dates_count_in_their_windows_and_0_2_0_imports_once(regions, cli, file, keyed):
+    board, options = f"shifts-{keyed:d}", ["--results", *["--id-column=id"] * keyed]
+    windows = [{"name": name, "reset_hour": 4, "grace": "7d"} for name in ("day", "month")]
+    await regions.define(board, rule="sum", results="keep", windows=windows)
+    rows = "id,member,score,at,data\nr1,ann,5,2026-11-30,\nr2,bob,7,2026-11-30T09:00Z,1\n"
+    recorded = [  # what 0.2.0 sends for these rows
+        {
+            "member": "ann",
+            "score": 5,
+            "at": 1795996800000,
+            "key": "import-1795996800000-b6dffc9a4844f823-1",
+        },
+        {
+            "member": "bob",
+            "score": 7,
+            "at": 1796029200000,
+            "key": "import-1796029200000-7577f3ce35c16172-1",
+        },
+    ]
+    if keyed:
+        recorded[0]["key"], recorded[1]["key"] = "r1", "r2"
+    await regions.send(
+        "a", "POST", path("boards", board, "import", "results"), {"entries": recorded}
+    )
+    file.write_text(f"{rows}r3,ann,20,2026-11-30,2\n")
+    for imported in (1, 0):
+        summary = await cli.answers("board", "import", board, file, *options)
+        assert (summary["imported"], summary["unchanged"]) == (imported, 3 - imported)
+        assert await scores(regions, board, "month") == {"ann": 25, "bob": 7}
+        assert await scores(regions, board, "day:2026-11-30") == {"ann": 20, "bob": 7}
+        assert await scores(regions, board, "day:2026-11-29") == {"ann": 5}
+
+
+async def test_standard_input_with_nulls_durations_and_a_total(regions):
+    await regions.define("piped", rule="best", order="low", decimals=2)
+    rows = "member;score;at\nann;59,900;NULL\nbob;1:23,456;\\N\nGesamt;2:23,356;\n"
+    command = [sys.executable, "-m", "cluster.cli", "board", "import", "piped", "-"]
+    command += ["--url", regions.ring["a"].url]
+    for option in ("--durations", "--round", "--total-row", None):
+        done = await asyncio.to_thread(
+            subprocess.run, command, input=rows, text=True, capture_output=True
+        )
+        assert done.returncode == (option is not None)
+        if option is not None:
+            assert option in done.stderr
+            command += [option, "skip"] if option == "--total-row" else [option]
+    assert await scores(regions, "piped") == {"ann": 59.9, "bob": 83.46}
 
 
 async def test_bad_input_and_dry_runs_write_nothing(regions, cli, file, old_redis):
@@ -288,6 +406,7 @@ async def test_final_standings_export_and_never_change(regions, cli, file, tmp_p
     file.write_text(f"member,score,at\nlate,99,{at()}\n")
     summary = await cli.answers("board", "import", "hourly", file, "--results")
     assert (summary["too_late"], summary["closed"]) == (1, {window: 1})
+    assert summary["warnings"] == [importing.NOTHING_COUNTS]
     await cli.says(*export, final, "--final")
     assert final.read_bytes() == live.read_bytes()
 

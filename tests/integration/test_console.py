@@ -193,7 +193,8 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
 
 
 async def test_a_whole_board_is_counted_paged_and_downloaded(ring, page, session, tmp_path):
-    names = ["=1+1", 'a,"b"', "'@x", " pad", "007", *(f"p{n}" for n in range(1_000))]
+    names = ["=1+1", 'a,"b"', "'@x", " pad", "007", *(f"p{n}" for n in range(999))]
+    names.append("x;=1+1;y")
     scores = [(20_001 - 10 * n) / 10_000 for n in range(len(names))]
     await send(session, ring["eu"], "PUT", "/v1/boards/large", {"rule": "sum", "decimals": 4})
     entries = [{"member": name, "add": add} for name, add in zip(names, scores, strict=True)]
@@ -210,7 +211,8 @@ async def test_a_whole_board_is_counted_paged_and_downloaded(ring, page, session
         await page.get_by_role("button", name="Download CSV").click()
     await (await download.value).save_as(tmp_path / "large.csv")
     rows = list(csv.DictReader((tmp_path / "large.csv").read_text("utf-8-sig").splitlines()))
-    assert [row["member"] for row in rows] == ["'=1+1", 'a,"b"', "''@x", "' pad", *names[4:]]
+    members = ["'=1+1", 'a,"b"', "''@x", "' pad", *names[4:-1], "'x;'=1+1;y"]
+    assert [row["member"] for row in rows] == members
     assert [float(row["score"]) for row in rows] == scores
 
 

@@ -1,5 +1,10 @@
 """Files as spreadsheets save them give the same values, or an error with line and column."""
 
+import csv
+import gzip
+import io
+import json
+import tracemalloc
 from contextlib import closing
 from zoneinfo import ZoneInfo
 
@@ -7,10 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agent.boards.definition import Definition
+from agent.errors import Refused
 from cluster.commands.transfer.spool import Row, Spool
-from cluster.tables.records import Field, InputError
+from cluster.commands.transfer.totals import ColumnSums
+from cluster.commands.transfer.validation import Validator
+from cluster.tables.records import ROW_CHARS_MAX, Field, InputError
 from cluster.tables.table import Conventions, Table
-from cluster.tables.text import escape, unescape
+from cluster.tables.text import csv_line, escape, json_cell, unescape
 
 FIELDS = {"member": Field(("player_id",)), "score": Field(("score",))}
 MIDNIGHT_MS = 1_795_996_800_000  # 2026-11-30
@@ -38,6 +47,7 @@ def first_of(tmp_path, kind, cells, **conventions):
         "sep=;\r\nTop, 26;\r\n Player ID ;SCORE\r\n;\r\n007;1.234,5\r\n9223372036854775807;-2\r\n",
         'note\tscore\tplayer-id\t\n"a\nb"\t1,234.50\t="007"\t\n\t\u22122\t9223372036854775807\n',
         '{"Player ID":"007","score":1234.5}\n\n{"score":"-2","player_id":9223372036854775807}',
+        '[\n {"player_id": "007",\n "score": 1234.5},{"score":-2,"player_id":9223372036854775807}]',
     ],
 )
 def test_layouts(tmp_path, text, encoding):
@@ -80,6 +90,21 @@ def test_date_spellings(tmp_path, text):
         ("number", ["1.234"], {"decimal_mark": ","}, 1234),
         ("time_ms", ["1/12/2026", "13/1/2026"], {}, MIDNIGHT_MS + 24 * HOUR_MS),
         ("time_ms", ["12/1/2026"], {"date_order": "mdy"}, MIDNIGHT_MS + 24 * HOUR_MS),
+        ("number", ["1'234.567"], {}, 1234.567),
+        ("number", ["12,34,567"], {}, 1234567),
+        ("number", ["1e+06"], {}, 1_000_000),
+        ("number", ["59.900", "1'23.456"], {"durations": True}, 59.9),
+        ("number", ["59,900", "1:23,456"], {"durations": True}, 59.9),
+        *(
+            ("number", [cell], {"durations": True}, 83.456)
+            for cell in ("1:23.456", "1'23.456", "1\u201923\u201d456", "1m 23.456s", "00:01:23,456")
+        ),
+        ("number", ["1:02:03"], {"durations": True}, 3723),
+        ("number", ["-75:00.5"], {"durations": True}, -4500.5),
+        ("time_ms", ["26/11/30"], {"date_order": "ymd"}, MIDNIGHT_MS),
+        ("time_ms", ["30-11-26"], {"date_order": "dmy"}, MIDNIGHT_MS),
+        ("time_ms", ["30/11/26", "13/1/2026"], {}, MIDNIGHT_MS),
+        ("time_ms", ["26/11/30", "26/11/1"], {}, MIDNIGHT_MS),
         ("time_ms", ["2026-11-30"], {"zone": BERLIN}, MIDNIGHT_MS - HOUR_MS),
     ],
 )
@@ -92,6 +117,12 @@ def test_column_or_option_resolves_ambiguity(tmp_path, kind, cells, conventions,
     [
         *(("number", [cell], {}) for cell in ("1,234", "1.234", "1,2,3", "nan", "1.23457E+11")),
         ("number", ["1,234", "1,5", "1.5"], {}),
+        *(("number", [cell], {}) for cell in ("1:23", "1.23.456", "1 23.456", "1.23457e+11")),
+        *(("number", [cell], {}) for cell in ("1.23457E+011", "1e999", "1 234.567.890")),
+        ("number", ["1'23.456", "59.900"], {}),
+        ("number", ["59.900", "1'23.456"], {}),
+        *(("number", [cell], {"durations": True}) for cell in ("1:60", "1:60:00", "1,000")),
+        *(("time_ms", [cell, "25/11/13"], {}) for cell in ("25/11/03", "25.11.03 14:00")),
         ("number", ["1.5"], {"decimal_mark": ","}),
         *(("time_ms", [cell], {}) for cell in ("1/2/2026", "46356", "26-11-30", "31.2.2026")),
         ("time_ms", ["2026-11-30"], {"zone": None}),
@@ -109,14 +140,104 @@ def test_required_json_field_must_occur(tmp_path):
         list(Table(tmp_path / "in", FIELDS, Conventions()).records)
 
 
-@given(st.text("'\"=+-@ \t\r1Ea", min_size=1))
-def test_escaped_text_is_no_formula_and_round_trips(text):
-    assert escape(text)[0] not in "=+-@ \t\r"
-    assert unescape(escape(text), None) == text
+@pytest.mark.parametrize(
+    "member", ["1.23456789012346E+018", "1.23456789012346e+18", "1,23457e+18", "1e+18", "1.234E18"]
+)
+def test_rounded_id_is_rejected_unless_escaped(member):
+    with pytest.raises(ValueError, match="rounded"):
+        unescape(member, None)
+    assert unescape(escape(member), None) == member
+
+
+@given(st.text("'\"=+-@ \t\r\n1Ea;|,", min_size=1))
+def test_no_separator_exposes_a_formula(text):
+    line = csv_line(["1", escape(text), json_cell(["", text])])
+    (_, member, data), *_ = csv.reader(io.StringIO(line, newline=""))
+    assert (unescape(member, None), json.loads(data)) == (text, ["", text])
+    for delimiter in ",;\t|":
+        for row in csv.reader(io.StringIO(line, newline=""), delimiter=delimiter):
+            assert not any(cell.strip().startswith(tuple("=+-@")) for cell in row)
+
+
+@pytest.mark.parametrize(
+    ("cell", "member"), [("x;=1+1;y", "x;=1+1;y"), ("'=a;=b", "=a;=b"), ("'x;=1", "'x;=1")]
+)
+def test_cells_exported_by_0_2_0_keep_their_meaning(cell, member):
+    assert unescape(cell, None) == member
+
+
+def test_json_array_may_be_one_long_line(tmp_path):
+    rows = [{"player_id": str(n), "score": n, "note": "x" * 9_999} for n in range(400)]
+    assert read(tmp_path, json.dumps(rows).encode()) == [(str(n), n) for n in range(400)]
+
+
+@pytest.mark.parametrize("end", ["", ",", ",]", "]]", " {}]", ",1]", ',{"score":1,"score":2}]'])
+def test_invalid_json_array_names_its_line(tmp_path, end):
+    with pytest.raises(InputError, match="in:2: "):
+        read(tmp_path, b'[\n{"player_id": "a", "score": 1}' + end.encode())
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [(b"player_id,score\n", b'"a\n",'), (b"", b'"a\n",'), (b"", b"ab,"), (b'[{"a":[', b"[],\n")],
+)
+def test_endless_row_is_rejected_in_bounded_memory(tmp_path, start, repeated):
+    content = gzip.compress(start) + gzip.compress(repeated * ROW_CHARS_MAX) * 20
+    tracemalloc.start()
+    try:
+        with pytest.raises(InputError):
+            read(tmp_path, content)
+        assert tracemalloc.get_traced_memory()[1] < 100 * 2**20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("score", "decimals", "exact", "rounded"),
+    [
+        (1000.0000000001588, 0, 1000, 1000),
+        (1000.0000000001588, 1, 10000, 10000),
+        (-100000.00000133288, 2, -10000000, -10000000),
+        (5.551115123125783e-17, 0, 0, 0),
+        (1000.0001, 0, None, 1000),
+        (10**9 + 0.001, 0, None, 10**9),
+        (1.005, 2, None, 101),
+        (-2.5, 0, None, -3),
+        (float("inf"), 0, None, None),
+    ],
+)
+def test_drift_is_removed_and_more_needs_rounding(score, decimals, exact, rounded):
+    definition = Definition(rule="sum", ties="member", decimals=decimals)
+    for rounding, expected in ((False, exact), (True, rounded)):
+        validator = Validator(definition, results=False, rounding=rounding)
+        if expected is None:
+            with pytest.raises(Refused):
+                validator.stored_score("ann", score)
+        else:
+            assert validator.stored_score("ann", score) == expected
+            assert validator.rounded == (exact is None)
+
+
+@pytest.mark.parametrize(
+    ("scores", "member", "last", "is_total"),
+    [
+        *(([5, 7], label, 12, True) for label in ("Total:", "Gesamt", "SUM (2)", "Итого", "")),
+        ([500, 700], "Grand Total", 1201, True),
+        ([5, 7], "Total", 9, False),
+        ([5, 7], "cy", 12, False),
+        ([1, 2, 3, 4, 5], "Everyone", 15, True),
+        ([1, 2, 3, 4, 5], "cy", 16, False),
+    ],
+)
+def test_total_row(scores, member, last, is_total):
+    sums = ColumnSums(1)
+    for score in scores:
+        sums.add([score])
+    assert sums.match(member, [last]) == is_total
 
 
 def test_content_keys_are_a_stored_format():
     with closing(Spool(content_keys=True)) as spool:
         for line in (2, 3):
-            spool.add(Row(line, "ann", 45, 1000))
+            spool.add(Row(line, "ann", 45, 1000, read_ms=1000))
         assert [row.key for row in spool] == [f"import-1000-46770cd65f649fda-{n}" for n in (1, 2)]

@@ -24,7 +24,9 @@ from agent.crdt.total import NEVER_MS, REMOVED_FLAG, with_adjustment
 
 def standing_set_by(adjustment: Adjustment) -> Standing | None:
     """The standing that an adjustment alone gives a member."""
-    return None if adjustment.target is None else Standing(adjustment.score, adjustment.reached_ms)
+    if adjustment.target is None:
+        return None
+    return Standing(adjustment.score, adjustment.reached_ms, adjustment.data)
 
 
 def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
@@ -19,7 +18,7 @@ from cluster.commands.api import Api, segment
 from cluster.commands.final_export import verify
 from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.commands.transfer.spool import temporary_database
-from cluster.tables.text import escape
+from cluster.tables.text import csv_line, escape, json_cell
 
 PASSES_MAX = 3
 _FIELDS = ("rank", "member", "score", "reached_at")
@@ -114,10 +113,9 @@ def _write(
                 file.write(json.dumps(record, ensure_ascii=False) + "\n")
         return
     with output.open("w", encoding="utf-8-sig", newline="") as file:  # Excel needs the BOM
-        writer = csv.writer(file)
-        writer.writerow(["rank", "member", *(columns or ["score"]), "reached_at", *extra])
+        file.write(csv_line(["rank", "member", *(columns or ["score"]), "reached_at", *extra]))
         for entry in entries:
             scores = [entry["score"][name] for name in columns] or [entry["score"]]
-            cells = [entry["rank"], escape(entry["member"]), *map(to_text, scores)]
-            data = ["" if entry[name] is None else json.dumps(entry[name]) for name in extra]
-            writer.writerow([*cells, entry["reached_at"], *data])
+            cells = [str(entry["rank"]), escape(entry["member"]), *map(to_text, scores)]
+            data = [json_cell(entry[name]) for name in extra]
+            file.write(csv_line([*cells, entry["reached_at"] or "", *data]))

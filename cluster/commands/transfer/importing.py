@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from agent.boards.score_format import ScoreFormat
+from agent.boards.definition import Definition
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -25,6 +25,11 @@ IN_FLIGHT = 3
 ERRORS_SHOWN_MAX = 20
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
+NOTHING_COUNTS = (
+    "NO ROW COUNTS: no open window contains any of the dates. Check the dates, or import into a"
+    " board whose window, such as a season, covers them"
+)
+_PROBE_DATA = '"tallyring import probe"'
 
 
 @dataclass(slots=True)
@@ -32,6 +37,7 @@ class Summary:
     """The outcome. The counts from `duplicates` to `too_late` add up to `rows`.
 
     `closed` counts the results that missed each closed window; `too_late` those that missed all.
+    `rounded` counts the values that `--round` changed.
     """
 
     board: str
@@ -45,6 +51,8 @@ class Summary:
     erased: int = 0
     too_late: int = 0
     closed: dict[str, int] = field(default_factory=dict)
+    rounded: int = 0
+    warnings: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -54,28 +62,41 @@ class Import:
     api: Api
     board: str
     window: str | None
-    score_format: ScoreFormat
+    definition: Definition
     source: Source
     progress: Progress
+    replace: bool = False
 
     def __post_init__(self) -> None:
         """Start without errors."""
         self._path = f"/v1/boards/{segment(self.board)}"
+        self._format = self.definition.entry_format
         self._errors: list[str] = []
         self._error_count = 0
+        self._repeats_live: Row | None = None
 
     def run(self, spool: Spool, *, dry_run: bool) -> Summary:
         """Import the source through an empty spool, or raise CommandError."""
         self._fill(spool)
         self._raise_errors(NOTHING_WRITTEN)
+        total, newest = len(spool), spool.newest()
+        in_file_order = self.window is None and self.definition.rule == "latest"
+        rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if self.window is not None:
-            # Only the agent's clock remains to be checked. The ID pins the window past midnight.
-            self.window = self._send([spool.newest()], 1, dry_run=True).window
-        elif not dry_run:  # results can conflict with stored ones
-            self._send(spool, len(spool), dry_run=True)
-        summary = self._send(spool, len(spool), dry_run=dry_run)
-        summary.rows, summary.duplicates = spool.added, spool.added - len(spool)
+            # This checks the agent's clock. The ID pins the window past midnight.
+            self.window = self._send([newest], 1, dry_run=True).window
+        if not dry_run and (self.window is None or self._may_repeat_live(newest) or spool.has_data):
+            self._send(rows(), total, dry_run=True)
+        summary = self._send(rows(), total, dry_run=dry_run)
+        summary.warnings = [*self.source.warnings]
+        if summary.too_late and summary.too_late + summary.erased == summary.rows:
+            summary.warnings.append(NOTHING_COUNTS)
+        summary.superseded += total - summary.rows  # by a later row with the same time
+        summary.rows, summary.duplicates = spool.added, spool.added - total
         return summary
+
+    def _may_repeat_live(self, newest: Row) -> bool:
+        return self.definition.rule == "sum" and newest.at_ms is not None and not self.replace
 
     def _fill(self, spool: Spool) -> None:
         try:
@@ -103,6 +124,13 @@ class Import:
         except CommandError as error:
             hint = f"{error.hint}; {outcome}" if error.hint else outcome
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
+        if dry_run and self._repeats_live:
+            raise CommandError(
+                f"{self._place(self._repeats_live)}: {self._repeats_live.member!r:.60} already has"
+                f" this score and time in window {summary.window!r}, so the source is an export of"
+                f" it and its scores would count twice; {NOTHING_WRITTEN}",
+                "pass --replace to set the scores to those of the source",
+            )
         self._raise_errors(NOTHING_WRITTEN if dry_run else "the other rows were imported")
         if not dry_run:
             self._wait_for_ranks(positions)
@@ -114,15 +142,38 @@ class Import:
         pending = deque[tuple[list[Row], Future[dict[str, Any]]]]()
         with ThreadPoolExecutor(IN_FLIGHT) as pool:
             for batch in _batches(rows):
-                request = partial(self._post, batch, dry_run=dry_run)
+                request = partial(self._import, batch, dry_run=dry_run)
                 pending.append((batch, pool.submit(with_retries, request)))
                 if len(pending) == IN_FLIGHT:
                     yield pending.popleft()
             yield from pending
 
+    def _import(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
+        if self.definition.results is not None:
+            batch = self._as_stored(batch)
+        return self._post(batch, dry_run=dry_run)
+
+    def _as_stored(self, batch: list[Row]) -> list[Row]:
+        """Repeat results that version 0.2.0 imported as it stored them, so that they count once.
+
+        It placed dates at midnight, possibly in other windows, and read `data` only on request.
+        A result is stored in that form if its key conflicts with other data but not with the form.
+        """
+        forms = (row._replace(at_ms=row.read_ms, data=row.named_data) for row in batch)
+        earlier = {index: form for index, form in enumerate(forms) if form != batch[index]}
+        used = self._conflicts({i: form._replace(data=_PROBE_DATA) for i, form in earlier.items()})
+        stored = used - self._conflicts({index: earlier[index] for index in used})
+        return [earlier[index] if index in stored else row for index, row in enumerate(batch)]
+
+    def _conflicts(self, rows: dict[int, Row]) -> set[int]:
+        indexes = list(rows)
+        refused = self._post([*rows.values()], dry_run=True)["refused"] if rows else ()
+        return {indexes[each["index"]] for each in refused if each["code"] == "key_conflict"}
+
     def _post(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
         path = f"{self._path}/import/{'results' if self.window is None else 'scores'}"
         query = {"window": self.window, "dry_run": "true" if dry_run else None}
+        query["replace"] = "true" if self.replace else None
         response = self.api.send("POST", path, {"entries": [*map(self._entry, batch)]}, query)
         for problem in response["refused"]:
             if problem["code"] in TRANSIENT_CODES:
@@ -130,7 +181,7 @@ class Import:
         return response
 
     def _entry(self, row: Row) -> dict[str, Any]:
-        entry: dict[str, Any] = {"member": row.member, "score": self.score_format.show(row.score)}
+        entry: dict[str, Any] = {"member": row.member, "score": self._format.show(row.score)}
         if row.at_ms is not None:
             entry["at"] = row.at_ms
         if row.key:
@@ -145,6 +196,8 @@ class Import:
         summary.imported += response["imported"]
         summary.unchanged += response["unchanged"]
         summary.superseded += response["superseded"]
+        if indexes := response.get("repeats_live"):  # older agents omit it
+            self._repeats_live = self._repeats_live or batch[indexes[0]]
         for window, count in response["closed"].items():
             summary.closed[window] = summary.closed.get(window, 0) + count
         for problem in response["refused"]:
@@ -154,7 +207,9 @@ class Import:
                 summary.too_late += 1
             else:
                 place = self._place(batch[problem["index"]])
-                self._reject(f"{place}: {problem['detail']} ({problem['code']})")
+                is_about_data = problem["code"] in ("too_large", "feature_unsupported")
+                remedy = "; --no-data leaves the data out" if is_about_data else ""
+                self._reject(f"{place}: {problem['detail']} ({problem['code']}){remedy}")
 
     def _wait_for_ranks(self, positions: Iterable[str]) -> None:
         """Let the next command see the import. The rows are durable even if Redis is down."""

@@ -3,28 +3,35 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain, pairwise
 from typing import Protocol
 
 import redis
 
-from agent.boards.definition import Definition
-from agent.entry import Score, check_in_path, key_bytes, name_bytes
-from agent.errors import Malformed, Refused
+from agent.entry import key_bytes
+from agent.errors import Refused
+from cluster.commands.terminal import plural
+from cluster.commands.transfer.dates import within_date
 from cluster.commands.transfer.spool import Row
-from cluster.tables.records import Field, InputError, Record
-from cluster.tables.table import Conventions, Table
+from cluster.commands.transfer.totals import ColumnSums, is_total_label
+from cluster.commands.transfer.validation import Validator
+from cluster.tables.records import InputError, Record
+from cluster.tables.table import Table
 
 SCAN_COUNT = 2_000
 REDIS_TIMEOUT_S = 30.0
-_TOTAL_LABELS = ("total", "totals", "grand total", "sum")
 
 
 class Source(Protocol):
-    """Rows to import. `name` identifies the source in messages and contains no password."""
+    """Rows to import. `name` identifies the source in messages and contains no password.
+
+    `warnings` says what was left out, once all rows are read.
+    """
 
     name: str
+    warnings: list[str]
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error. Raises InputError if reading cannot continue."""
@@ -33,42 +40,22 @@ class Source(Protocol):
         """Return the amount read and the total, in the same unit."""
 
 
-class Validator:
-    """Checks members and scores as the agent will."""
-
-    def __init__(self, definition: Definition, *, results: bool) -> None:
-        self._increments = results and definition.rule in ("sum", "mean")
-        least, greatest = definition.score_range()
-        self._range = max(least, 0) if definition.grow_only else least, greatest
-        self.format = definition.entry_format
-
-    def stored_score(self, member: str, score: Score) -> int:
-        """Return the score as the board stores it, or raise Refused."""
-        check_in_path(name_bytes(member), "member")
-        stored = self.format.parse(score, "score", increment=self._increments)
-        if not self._increments and not self._range[0] <= stored <= self._range[1]:
-            least, greatest = map(self.format.show, self._range)
-            cause = f"{score} is outside the board's range {least}..{greatest}"
-            raise Malformed(cause, field="score")
-        return stored
-
-
 class FileSource:
-    """A file with the fields `member`, `score` or the board's columns, `at`, `key` and `data`."""
+    """A file with the fields `member`, `score` or the board's columns, `at`, `key` and `data`.
 
-    def __init__(
-        self,
-        path: Path,
-        fields: Mapping[str, Field],
-        conventions: Conventions,
-        validator: Validator,
-        *,
-        results: bool,
-    ) -> None:
-        self.name = str(path)
-        self._table = Table(path, fields, conventions)
+    `total_row` is `skip`, `keep`, or None to reject a last row that holds the columns' sums.
+    """
+
+    def __init__(self, table: Table, validator: Validator, total_row: str | None) -> None:
+        self.name = table.records.name
+        self.warnings: list[str] = []
+        self._table = table
         self._validator = validator
-        self._results = results
+        self._total_row = total_row
+        self._windows = tuple(validator.definition.windows)
+        self._keeps_data = validator.definition.rule in ("best", "latest") or validator.results
+        self._sums = ColumnSums(len(validator.decimals))
+        self._data_ignored = 0
 
     def progress(self) -> tuple[int, int]:
         """Return bytes read and the file size."""
@@ -76,41 +63,81 @@ class FileSource:
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error."""
-        row, total = None, 0
-        for record in self._table.records:
+        for record, following in pairwise(chain(self._table.records, [None])):
+            assert record is not None
             try:
-                row = self._row(record)
-                total += row.score
-                yield row
+                if following is not None or not self._skips_total(record):
+                    yield self._row(record)
             except InputError as error:
                 yield error
             except Refused as error:
                 field, _, cause = _describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
-        if row and row.member.lower() in _TOTAL_LABELS and total == 2 * row.score != 0:
-            yield InputError(
-                f"{self.name}:{row.line}: {row.member!r} is the sum of the other rows;"
-                " delete the row, or move it up if it is a member"
+        if self._data_ignored:
+            cause = "it is not JSON" if self._keeps_data else "this board does not store data"
+            rows = plural(self._data_ignored, "row")
+            self.warnings.append(f"the `data` of {rows} is left out: {cause}")
+
+    def _skips_total(self, last: Record) -> bool:
+        """Whether to skip the last row. Raises InputError if the user must decide."""
+        member = str(last.values.get("member", ""))
+        numbers: dict[str, float | None] = dict.fromkeys(self._validator.decimals)
+        for name, decimals in self._validator.decimals.items():
+            with suppress(InputError, OverflowError):
+                numbers[name] = float(self._table.number(last, name, decimals))
+        is_total = self._sums.match(member, [*numbers.values()])
+        if is_total and self._total_row is None:
+            raise InputError(
+                f"{self.name}:{last.line}: {member!r:.60} has the sum of the other rows;"
+                " pass --total-row skip, or --total-row keep if it is a member"
             )
+        if self._total_row == "skip" and (is_total or not member or is_total_label(member)):
+            self.warnings.append(f"the total row {member!r:.60} in line {last.line} is left out")
+            return True
+        return False
 
     def _row(self, record: Record) -> Row:
-        table, score_format = self._table, self._validator.format
+        table, validator = self._table, self._validator
         member = table.text(record, "member")
-        score: Score = {
-            column.name: table.number(record, column.name, column.decimals)
-            for column in score_format.columns
-        } or table.number(record, "score", score_format.decimals)
-        stored = self._validator.stored_score(member, score)
-        at_ms = table.time_ms(record, "at") if self._results or "at" in record.values else None
-        key, data = "", None
+        numbers = {name: table.number(record, name, n) for name, n in validator.decimals.items()}
+        score = numbers if validator.format.columns else numbers["score"]
+        stored = validator.stored_score(member, score)
+        self._sums.add([*numbers.values()])
+        at_ms = read_ms = None
+        if validator.results or "at" in record.values:
+            at_ms, read_ms = self._times(record)
+        key, data = "", self._data(record)
         if "key" in table.records.fields:
             key = key_bytes(table.text(record, "key")).decode()
-        if "data" in record.values:
-            try:
-                data = json.dumps(table.document(record, "data"), sort_keys=True, allow_nan=False)
-            except ValueError as error:
-                raise table.error(record, "data", str(error)) from None
-        return Row(record.line, member, stored, at_ms, key, data)
+        named_data = data if data and table.records.fields["data"].required else None
+        return Row(record.line, member, stored, at_ms, key, data, read_ms, named_data)
+
+    def _times(self, record: Record) -> tuple[int, int]:
+        """Return the time at which the row counts, and the time as it was read."""
+        read_ms, day = self._table.time_and_date(record, "at")
+        if day is None or not self._validator.results:
+            return read_ms, read_ms
+        try:
+            return within_date(self._windows, day, read_ms), read_ms
+        except ValueError as error:
+            raise self._table.error(record, "at", str(error)) from None
+
+    def _data(self, record: Record) -> str | None:
+        """Read `data`. A column that no option named may mean something else, such as a date."""
+        table = self._table
+        if "data" not in record.values or table.records.shares_column("data"):
+            return None
+        is_named = table.records.fields["data"].required
+        try:
+            if is_named or self._keeps_data:
+                return json.dumps(table.document(record, "data"), sort_keys=True, allow_nan=False)
+        except InputError:
+            if is_named:
+                raise
+        except ValueError as error:
+            raise table.error(record, "data", str(error)) from None
+        self._data_ignored += 1
+        return None
 
 
 class RedisSource:
@@ -118,6 +145,7 @@ class RedisSource:
 
     def __init__(self, url: str, key: str, validator: Validator) -> None:
         self.name = f"Redis key {key!r}"
+        self.warnings: list[str] = []
         self._url = url
         self._key = key
         self._validator = validator

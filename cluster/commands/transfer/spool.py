@@ -5,13 +5,20 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from hashlib import sha256
+from itertools import count, groupby
+from operator import itemgetter
 from typing import NamedTuple
 
 CACHE_KIB = 32 * 1024
+MINUTE_MS = 60_000
 
 
 class Row(NamedTuple):
-    """A score or result. `score` is the stored integer, `data` is JSON, `line` is 0 for Redis."""
+    """A score or result. `score` is the stored integer, `data` is JSON, `line` is 0 for Redis.
+
+    `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
+    `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
+    """
 
     line: int
     member: str
@@ -19,6 +26,8 @@ class Row(NamedTuple):
     at_ms: int | None = None
     key: str = ""
     data: str | None = None
+    read_ms: int | None = None
+    named_data: str | None = None
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -40,22 +49,27 @@ class Spool:
         self._content_keys = content_keys
         self._database = temporary_database()
         self._database.execute(
-            "CREATE TABLE rows (line, member, score, at_ms, key, data, copies,"
-            " PRIMARY KEY (member, key)) WITHOUT ROWID"
+            "CREATE TABLE rows (line, member, score, at_ms, key, data, read_ms, named_data,"
+            " copies, position, part, PRIMARY KEY (member, key, part)) WITHOUT ROWID"
         )
         self.added = 0
+        self.has_data = False
 
     def add(self, row: Row) -> int | None:
         """Store a row, or return the line of an earlier row that contradicts it."""
+        part = ""  # separates results that differ only in data that is not part of their key
         if self._content_keys:
-            content = f"{row.member}\0{row.score}\0{row.data or ''}".encode()
-            row = row._replace(key=f"import-{row.at_ms}-{sha256(content).hexdigest()[:16]}")
+            content = f"{row.member}\0{row.score}\0{row.named_data or ''}".encode()
+            row = row._replace(key=f"import-{row.read_ms}-{sha256(content).hexdigest()[:16]}")
+            part = f"{row.at_ms} {row.data}"
         self.added += 1
+        self.has_data |= row.data is not None
         stored = self._database.execute(
-            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, 1)"
-            " ON CONFLICT (member, key) DO UPDATE SET copies = copies + 1"
+            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
+            " ON CONFLICT (member, key, part) DO UPDATE"
+            " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
             " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)",
-            row,
+            (*row, self.added, part),
         )
         if stored.rowcount:
             return None
@@ -68,20 +82,44 @@ class Spool:
         return int(self._database.execute("SELECT count(*) FROM rows").fetchone()[0])
 
     def __iter__(self) -> Iterator[Row]:
-        return self._select("SELECT * FROM rows ORDER BY member, key")
+        rows = self._database.execute("SELECT * FROM rows ORDER BY member, key, line")
+        for _, group in groupby(rows, itemgetter(1, 4)):
+            numbers = count(1)
+            for *values, copies, _, _ in group:
+                row = Row(*values)
+                if self._content_keys:
+                    yield from (
+                        row._replace(key=f"{row.key}-{next(numbers)}") for _ in range(copies)
+                    )
+                else:
+                    yield row
+
+    def last_of_each_time(self) -> Iterator[Row]:
+        """Yield the last of each member's rows with one time, for a `latest` board.
+
+        The board breaks ties by score. So the row gains a millisecond per row that it follows, and
+        also wins if those were imported earlier. It stays in its minute, and thus in its windows,
+        and before the member's next time.
+        """
+        groups = self._database.execute(
+            "SELECT line, member, score, at_ms, key, data, sum(iif(?, copies, 1)),"
+            " lead(at_ms) OVER (PARTITION BY member ORDER BY at_ms),"
+            " max(position)"  # selects the row that the plain columns come from
+            " FROM rows GROUP BY member, at_ms",
+            (self._content_keys,),
+        )
+        for *values, tied, next_ms, _ in groups:
+            row = Row(*values)
+            assert row.at_ms is not None
+            end_ms = row.at_ms - row.at_ms % MINUTE_MS + MINUTE_MS
+            end_ms = end_ms if next_ms is None else min(end_ms, next_ms)
+            yield row._replace(at_ms=min(row.at_ms + tied, end_ms) - 1)
 
     def newest(self) -> Row:
         """Return the row with the latest time."""
-        return next(self._select("SELECT * FROM rows ORDER BY at_ms DESC LIMIT 1"))
+        newest = self._database.execute("SELECT * FROM rows ORDER BY at_ms DESC LIMIT 1")
+        return Row(*newest.fetchone()[: len(Row._fields)])
 
     def close(self) -> None:
         """Delete the database."""
         self._database.close()
-
-    def _select(self, query: str) -> Iterator[Row]:
-        for *values, copies in self._database.execute(query):
-            row = Row(*values)
-            if self._content_keys:
-                yield from (row._replace(key=f"{row.key}-{n + 1}") for n in range(copies))
-            else:
-                yield row

@@ -1,0 +1,61 @@
+"""Checks imported members and scores as the agent will, after removing floating-point drift."""
+
+from __future__ import annotations
+
+from decimal import ROUND_HALF_UP, Decimal
+
+from agent.boards.definition import Definition
+from agent.entry import Score, check_in_path, name_bytes
+from agent.errors import Malformed
+from agent.limits import SCORE_MAX
+
+# Drift is the error that repeated additions of doubles, such as ZINCRBY 0.1, accumulate. It grows
+# with the score, between these fractions of the board's last decimal place.
+DRIFT_RELATIVE = 1e-9
+DRIFT_UNITS_MIN, DRIFT_UNITS_MAX = 1e-6, 5e-4
+
+
+class Validator:
+    """Converts scores for one board. `rounded` counts the values that `rounding` changed."""
+
+    def __init__(self, definition: Definition, *, results: bool, rounding: bool) -> None:
+        self._increments = results and definition.rule in ("sum", "mean")
+        least, greatest = definition.score_range()
+        self._range = max(least, 0) if definition.grow_only else least, greatest
+        self._rounding = rounding
+        self.definition = definition
+        self.results = results
+        self.format = definition.entry_format
+        self.decimals = {column.name: column.decimals for column in self.format.columns} or {
+            "score": self.format.decimals
+        }
+        self.rounded = 0
+
+    def stored_score(self, member: str, score: Score) -> int:
+        """Return the score as the board stores it, or raise Refused."""
+        check_in_path(name_bytes(member), "member")
+        if isinstance(score, dict):
+            score = {name: self._fitted(name, number) for name, number in score.items()}
+        else:
+            score = self._fitted("score", score)
+        try:
+            stored = self.format.parse(score, "score", increment=self._increments)
+        except Malformed as error:
+            error.hint = "pass --round, or define the board with more --decimals"
+            raise
+        if not self._increments and not self._range[0] <= stored <= self._range[1]:
+            least, greatest = map(self.format.show, self._range)
+            cause = f"{score} is outside the board's range {least}..{greatest}"
+            raise Malformed(cause, field="score")
+        return stored
+
+    def _fitted(self, column: str, number: int | float) -> int | float:
+        if isinstance(number, int) or not abs(number) <= SCORE_MAX or number.is_integer():
+            return number
+        unit = Decimal(1).scaleb(-self.decimals[column])
+        nearest = float(Decimal(repr(number)).quantize(unit, ROUND_HALF_UP))
+        drift_units = max(DRIFT_UNITS_MIN, abs(number) / float(unit) * DRIFT_RELATIVE)
+        if abs(number - nearest) <= min(drift_units, DRIFT_UNITS_MAX) * float(unit):
+            return nearest
+        self.rounded += self._rounding
+        return nearest if self._rounding else number
