@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -11,15 +11,13 @@ from agent.api.http.route import Route
 from agent.api.operations import operation_of, run_in
 from agent.api.queries import CLOSED_CODES
 from agent.boards.possible import Aside
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
-from agent.crdt.cell import Key, Value
-from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, key_in, slot_of_key
+from agent.crdt.slot import Kind
 from agent.crdt.space import board_prefix, decode_space
 from agent.entry import Name, Score, name_bytes
-from agent.errors import Malformed
-from agent.replica.moderation import Discount, Dismiss
+from agent.replica.discounts import Discount
+from agent.replica.moderation import Dismiss
+from agent.replica.operation import Discounted
 from agent.replica.state import State
-from agent.store.snapshot import SqliteSnapshot
 
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
@@ -131,68 +129,14 @@ async def discount(call: Call) -> DiscountAnswer:
             services, shard, await operation_of(call, discount.key, for_client=False)
         )
         return msgspec.msgpack.decode(outcome.body, type=DiscountAnswer)
-    board = state.catalog.board(request.board)
-    if board.definition is None or not board.definition.scoring.counts_by_agent:
-        raise Malformed(
-            f"board: {request.board!r} does not keep per-agent sums",
-            hint="ban the member or reset the board instead",
-        )
-    owners, chosen = state.ring.agent_of, request.agent
-    if chosen is not None:
-        state.ring.agent(chosen)
-    corrected = set[str]()
-
-    def read(snapshot: SqliteSnapshot) -> dict[str, tuple[int, list[tuple[Key, Value]]]]:
-        by_window = {}
-        for space in snapshot.spaces_of(board_prefix(request.board)):
-            placed = state.catalog.placed(space)
-            if placed is not None:
-                slots = dict(snapshot.slots_of(space, name))
-                compensations, amount = _voids(slots.items(), lambda inc: owners.get(inc) == chosen)
-                adjustment = adjustment_in(slots.get(ADJUSTMENT_SLOT))
-                if compensations and adjustment and adjustment.is_correction:
-                    corrected.add(placed.window.id)
-                    continue
-                cells = [((space, name, slot), value) for slot, value in compensations]
-                by_window[placed.window.id] = amount, cells
-        return by_window
-
-    by_window = await services.readers.read(read)
-    cells = tuple(cell for _, cells in by_window.values() for cell in cells)
-    if cells and not request.dry_run:
-        await services.queue.submit(Discount(cells))
-    amount_of, show = board.definition.scoring.amount, board.definition.entry_format.show
-    taken = {
-        window: show(amount_of(amount)) for window, (amount, cells) in by_window.items() if cells
-    }
-    return DiscountAnswer(taken, request.dry_run, sorted(corrected) or msgspec.UNSET)
-
-
-def _voids(
-    slots: Iterable[tuple[bytes, Value]], chosen: Callable[[int], bool]
-) -> tuple[list[tuple[bytes, Value]], int]:
-    """The compensations for what chosen incarnations have counted; what they take off the sum.
-
-    They stand under an empty key, which no entry has. What other compensations take out already, of
-    keys that were counted twice, is left out.
-    """
-    counted: dict[int, list[int]] = {}
-    standing: dict[int, Value] = {}
-    for slot, value in slots:
-        kind = slot[0]
-        if kind in COUNTER_KINDS and chosen(incarnation_of(slot)):
-            counted.setdefault(incarnation_of(slot), [0, 0])[kind == Kind.DOWN] += value[0]
-        elif kind == Kind.COMPENSATION and chosen(key_in(slot)[1]):
-            key, inc = key_in(slot)
-            if key:
-                counts = counted.setdefault(inc, [0, 0])
-                counts[0], counts[1] = counts[0] - value[0], counts[1] - value[1]
-            else:
-                standing[inc] = value
-    compensations, amount = [], 0
-    for inc, (up, down) in sorted(counted.items()):
-        old, new = standing.get(inc, (0, 0, b"")), (max(up, 0), max(down, 0), b"")
-        if new > old:
-            compensations.append((slot_of_key(Kind.COMPENSATION, b"", inc), new))
-            amount += (new[0] - new[1]) - (old[0] - old[1])
-    return compensations, amount
+    prefix = board_prefix(state.catalog.board(request.board).name)
+    spaces = await services.readers.read(lambda snapshot: tuple(snapshot.spaces_of(prefix)))
+    receipt = await services.queue.submit(
+        Discount(request.board, name, request.agent, spaces, request.dry_run)
+    )
+    result = receipt.answer
+    assert isinstance(result, Discounted)
+    rule = state.catalog.board(request.board).scoring
+    show = rule.settings.entry_format.show
+    amounts = {window: show(rule.amount(amount)) for window, amount in result.amounts.items()}
+    return DiscountAnswer(amounts, request.dry_run, sorted(result.corrected) or msgspec.UNSET)

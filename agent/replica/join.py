@@ -164,11 +164,13 @@ class Join:
             self._results.pop(owner, None)
             batch.totals[owner] = read_results(batch, owner).total()
         elif kind == Kind.ADJUSTMENT:
-            batch.totals[owner] = with_adjustment(total, old, row[3:6], lambda: self._slots(owner))
+            batch.totals[owner] = with_adjustment(
+                total, old, row[3:6], lambda: self.counter_slots(owner)
+            )
         else:
             batch.totals[owner] = grown(total, kind, old, row[3:6])
 
-    def _slots(self, owner: MemberKey) -> list[tuple[bytes, Value]]:
+    def counter_slots(self, owner: MemberKey) -> list[tuple[bytes, Value]]:
         """A member's counter slots, including this batch's changes."""
         batch = self.batch
         rows = [*batch.rows_of((*owner, _UP)), *batch.rows_of((*owner, _DOWN))]

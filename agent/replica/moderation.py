@@ -1,4 +1,4 @@
-"""Operations on members: retract results, ban, erase, and correct faulty counts."""
+"""Operations on members: retract results, ban, erase, and dismiss quarantined values."""
 
 from __future__ import annotations
 
@@ -165,29 +165,6 @@ class Dismiss(Operation):
         for key in known:
             batch.replace(key, dismissed(batch.now_ms))
         return bool(known)
-
-
-@dataclass(frozen=True, slots=True)
-class Discount(Operation):
-    """Compensations by which an operator takes out what a faulty agent has counted."""
-
-    compensations: tuple[tuple[Key, Value], ...]
-
-    from_client = True
-
-    def apply(self, batch: WriteBatch) -> bool:
-        """Write the compensations that are greater than what stands."""
-        changed = [self._compensate(batch, key, value) for key, value in self.compensations]
-        return any(changed)
-
-    def _compensate(self, batch: WriteBatch, key: Key, value: Value) -> bool:
-        current = batch.row(key)
-        if batch.state.marks.collects(key[0]) or (current is not None and value <= current.value):
-            return False
-        _check_not_erased(batch, key[1])
-        batch.write(key, value)
-        Join(batch).update_total(batch.rows[key], current)
-        return True
 
 
 def _check_not_erased(batch: WriteBatch, name: bytes) -> None:

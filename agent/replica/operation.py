@@ -49,6 +49,18 @@ class Corrected:
     current: Mapping[str, Standing | None]
 
 
+@dataclass(frozen=True, slots=True)
+class Discounted:
+    """Answer to Discount.
+
+    amounts: the stored amount that was subtracted, per window.
+    corrected: the windows in which a correction has already replaced some or all of it.
+    """
+
+    amounts: dict[str, int]
+    corrected: list[str]
+
+
 @dataclass(slots=True)
 class Imported:
     """Answer to ImportScores and ImportResults: rows per outcome, and per closed window."""
@@ -71,7 +83,7 @@ class Imported:
             self.closed[window] = self.closed.get(window, 0) + rows
 
 
-Answer: TypeAlias = Written | Corrected | Imported | bool | Merged | Refused
+Answer: TypeAlias = Written | Corrected | Discounted | Imported | bool | Merged | Refused
 """A bool: whether anything changed."""
 
 
