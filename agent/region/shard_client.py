@@ -28,7 +28,7 @@ from agent.ranks.coalesce import Coalescer
 from agent.shards import name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
-VERSION = "2."  # prefixes call names; increase it when the types of a call change
+VERSION = "3."  # prefixes call names; increase it when the types of a call change
 PATH = f"/v1/shard/{VERSION}"
 SHARD = "Shard"  # the authorization scheme between shards
 TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for

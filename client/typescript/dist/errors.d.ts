@@ -1,4 +1,4 @@
-// Made by `make typescript` from aec14f849ad4461f
+// Made by `make typescript` from ab735da5a9c11513
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

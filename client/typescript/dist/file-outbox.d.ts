@@ -1,4 +1,4 @@
-// Made by `make typescript` from aec14f849ad4461f
+// Made by `make typescript` from ab735da5a9c11513
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from aec14f849ad4461f
+// Made by `make typescript` from ab735da5a9c11513
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";

@@ -1,11 +1,11 @@
-// Made by `make typescript` from aec14f849ad4461f
+// Made by `make typescript` from ab735da5a9c11513
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 /** Row counts of an import. Each `index` in `refused` counts from the start of the input. */
-export type Imported = Omit<Summary, "board" | "dry_run" | "position" | "as_of" | "max_lag_ms">;
+export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
 /** Send all rows and add up the responses. */
 export declare function importRows(post: (entries: object[], window?: string) => Promise<Summary>, rows: Rows<object>, window: string | null): Promise<Imported>;
 export {};

@@ -1,4 +1,4 @@
-// Made by `make typescript` from aec14f849ad4461f
+// Made by `make typescript` from ab735da5a9c11513
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";

@@ -6,7 +6,7 @@ type Schemas = components["schemas"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 /** Row counts of an import. Each `index` in `refused` counts from the start of the input. */
-export type Imported = Omit<Summary, "board" | "dry_run" | "position" | "as_of" | "max_lag_ms">;
+export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
 
 const BATCH_ROWS = 1_000;
 
