@@ -15,6 +15,7 @@ BEST_OF = "best_of"
 CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 AUTHORS = "authors"  # a correction records the name of its token
 IMPORTED_DATA = "imported_data"  # an imported score carries `data`
+SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
 
 FEATURES = frozenset(
     {
@@ -26,5 +27,6 @@ FEATURES = frozenset(
         CALENDARS,
         AUTHORS,
         IMPORTED_DATA,
+        SHARD_FINALS,
     }
 )

@@ -40,6 +40,7 @@ from agent.replica.collection import (
     ForgetNames,
     SetRetentionMarks,
 )
+from agent.replica.final_marks import MarkDiscarded
 from agent.replica.membership import Ring
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
@@ -114,12 +115,17 @@ class Collector:
         confirmed_ms: Callable[[], int | None],
         interval_s: float,
         shown: Callable[[int], bool] = lambda _lsn: True,
+        *,
+        has_shards: bool = False,
+        awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._queue = queue
         self._readers = readers
         self._confirmed_ms = confirmed_ms
         self._interval_s = interval_s
         self._shown = shown
+        self._has_shards = has_shards
+        self._awaited_seeds = awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._changed = False  # since the last look
@@ -208,12 +214,23 @@ class Collector:
         now_ms, promises = confirmed_ms or 0, state.caught_up and confirmed_ms is not None
         loop = asyncio.get_running_loop()
         began = loop.time()
+        awaits_seeds = bool(self._awaited_seeds())
         self._look = due = await self._readers.read(
-            lambda snapshot: look(snapshot, state, now_ms, damaged, promises=promises)
+            lambda snapshot: look(
+                snapshot,
+                state,
+                now_ms,
+                damaged,
+                promises=promises,
+                has_shards=self._has_shards,
+                awaits_seeds=awaits_seeds,
+            )
         )
         self._rested_at = loop.time() + LOOK_REST_TIMES * (loop.time() - began)
         self._damaged -= due.mended
         self._collecting = list(due.collected)
+        for spaces in _parts(due.discarded):
+            await self._queue.submit(MarkDiscarded(tuple(spaces)))
         for marks in _parts(due.due_marks):
             await self._queue.submit(SetRetentionMarks(tuple(marks)))
             self.counts.marks += len(marks)

@@ -7,10 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from agent.boards.due_marks import DueMark, due_marks
-from agent.boards.finals import PASSING_KINDS, certifiable
+from agent.boards.finals import PASSING_KINDS, certifiable, certified_series
 from agent.boards.windows.retention_marks import series_window_of
+from agent.boards.windows.series import KEYS
+from agent.boards.windows.spec import name_of_id
 from agent.crdt.cell import Key
 from agent.crdt.fingerprint import Stored, is_intact
+from agent.crdt.hybrid_clock import ms_of
+from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, shape_prefix
 from agent.replica.state import State
 from agent.store.finals import final_in
@@ -22,12 +26,14 @@ class Look(NamedTuple):
 
     collected: the collected spaces of which cells or passing marks are still here.
     mended: cells that were damaged, and are not any more.
+    discarded: the windows of a shard that the due marks expire without a certificate.
     """
 
     due_marks: Sequence[DueMark] = ()
     collected: Sequence[bytes] = ()
     held: Mapping[str, int] = {}
     mended: frozenset[Key] = frozenset()
+    discarded: Sequence[bytes] = ()
 
 
 def look(
@@ -37,14 +43,18 @@ def look(
     damaged: Iterable[Key],
     *,
     promises: bool,
+    has_shards: bool = False,
+    awaits_seeds: bool = False,
 ) -> Look:
     """Compare spaces with marks. `promises`: whether this agent may set marks now."""
     marks, agents = state.marks, state.ring.names()
     spaces = snapshot.spaces()
     due: list[DueMark] = []
     if promises and state.agent in agents:
+        # These marks prove to the other shards that this one is empty (agent/finals/emptiness.py).
+        proving = certified_series(state.catalog) if has_shards else set()
         due = due_marks(
-            spaces,
+            [*spaces, *sorted(proving)],
             state.catalog,
             marks,
             state.agent,
@@ -53,6 +63,8 @@ def look(
             now_ms,
             lambda series, upto: _waiting(snapshot, spaces, state, now_ms, series, upto),
         )
+        if awaits_seeds:  # the ring may have unknown agents
+            due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in proving]
     # Of a window whose members were all erased, nothing but such marks may be left here.
     collected = set(filter(marks.collects, snapshot.marked(PASSING_KINDS)))
     held: Counter[str] = Counter()
@@ -65,7 +77,30 @@ def look(
         elif marks.closed_by(state.agent, place.series, place.window):
             held.update(marks.behind(place.series, place.window, agents))
     mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
-    return Look(due, sorted(collected), held, mended)
+    discarded = _discarded(snapshot, state, spaces, due) if has_shards else []
+    return Look(due, sorted(collected), held, mended, discarded)
+
+
+def _discarded(
+    snapshot: SqliteSnapshot, state: State, spaces: Sequence[bytes], due: Sequence[DueMark]
+) -> list[bytes]:
+    """The uncertified windows that expire, if an earlier definition may have certified them."""
+    upto = {mark.series: mark.window.id for mark in due if mark.kind == Kind.COLLECTED}
+    discarded = []
+    for space in spaces if upto else ():
+        place, placed = series_window_of(space), state.catalog.placed(space)
+        if place is None or place.window > upto.get(place.series, ""):
+            continue
+        if name_of_id(place.window) == KEYS.name:
+            continue
+        if (
+            placed
+            and max(ms_of(cell[1]) for cell in placed.board.cells.values()) < placed.closes_ms
+        ):
+            continue
+        if not final_in(snapshot, space).certificates:
+            discarded.append(space)
+    return discarded
 
 
 def passing_marks(snapshot: SqliteSnapshot, spaces: Iterable[bytes]) -> list[Key]:
