@@ -13,7 +13,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.api.answers import answer_from, time_text
-from agent.boards.final_rows import hash_of_shards
 from agent.boards.finals import Certificate, Final, Order, Override
 from agent.boards.score_format import ScoreFormat
 from agent.crdt.total import NEVER_MS
@@ -109,7 +108,9 @@ def pending_of(state: State, space: bytes, final: Final) -> PendingFinal | None:
     )
 
 
-def merged_certificate(parts: Sequence[CertificateAnswer | None]) -> CertificateAnswer:
+def merged_certificate(
+    parts: Sequence[CertificateAnswer | None], combined_hash: bytes
+) -> CertificateAnswer:
     """The certificate over those of all shards; None for one in which nothing was counted.
 
     An agent has certified it once all of its shards have.
@@ -118,11 +119,10 @@ def merged_certificate(parts: Sequence[CertificateAnswer | None]) -> Certificate
     newest = max(known, key=lambda part: (part.version, part.began_at or ""))
     names = [part.agents for part in known if isinstance(part.agents, list)]
     everywhere = set.intersection(*(set(part.certified_at) for part in known))
-    hashes = [None if part is None else bytes.fromhex(part.hash) for part in parts]
     return msgspec.structs.replace(
         newest,
         order=UNSET,
-        hash=hash_of_shards(hashes).hex(),
+        hash=combined_hash.hex(),
         members=sum(part.members for part in known),
         agents=sorted({*chain(*names)}) if len(names) == len(known) else newest.agents,
         without=sorted({*chain(*(part.without for part in known))}),

@@ -7,7 +7,7 @@ client costs no memory, and one that takes nothing is disconnected.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -17,8 +17,9 @@ from aiohttp import web
 
 from agent.api.answers import answer_from
 from agent.api.call import Call
-from agent.api.certificates import CertificateAnswer, certificate_answer
+from agent.api.certificates import certificate_answer
 from agent.api.final_lookup import RequestedFinal, read_rows
+from agent.api.final_shards import Whole
 from agent.api.http.bodies import MSGPACK
 from agent.api.http.connections import send
 from agent.api.http.route import Route
@@ -190,12 +191,12 @@ class RowOrder(NamedTuple):
 
 async def export_merged(
     call: Call,
-    certificate: CertificateAnswer,
-    parts: Sequence[CertificateAnswer | None],
+    whole: Whole,
     order: RowOrder,
     headers: Mapping[str, str],
 ) -> web.StreamResponse:
-    """Send the final over those of all shards, as `export`; None for a shard without."""
+    """Send the final over those of all shards, as `export`."""
+    certificate, parts, hashes = whole
     firsts = {
         shard: await _fetch_chunk(
             call, shard, call.path("window"), part.hash, version=part.version, offset=0
@@ -209,7 +210,7 @@ async def export_merged(
         version=certificate.version,
         members=certificate.members,
         certificate=answer_from(CertificateLine, certificate),
-        shards=[None if part is None else part.hash for part in parts],
+        shards=hashes,
     )
 
     async def rows_of(shard: int) -> AsyncIterator[RowLine]:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from agent.api.call import Call
 from agent.api.http.bodies import is_named, not_modified
+from agent.api.services import Services
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Lack, Stage
 from agent.boards.finals import Certificate, Final, certifiable
@@ -59,6 +60,14 @@ class RequestedFinal:
     empty: bool
 
 
+class FinalName(NamedTuple):
+    """A window of one generation of a board, as a request names it."""
+
+    board: str
+    generation: int
+    window: str
+
+
 def generation_of(call: Call, board: Board) -> int:
     """The generation that the request names, by default the present one."""
     asked: int | None = call.query.get("generation")
@@ -84,12 +93,21 @@ def prefix_of(board: str, generation: int) -> bytes:
     return encode_space(Space(board, generation, NO_SHAPE, ""))[: -len(NO_SHAPE)]
 
 
+def name_of_final(call: Call) -> FinalName:
+    """The window that the request names; or raise NotFound."""
+    board = board_of(call)
+    return FinalName(board.name, generation_of(call, board), call.path("window"))
+
+
 async def find_final(call: Call) -> RequestedFinal:
     """Find the window of the path and its final, certified or not; or raise NotFound."""
-    services = call.services
-    board = board_of(call)
-    generation = generation_of(call, board)
-    text = call.path("window")
+    return await find_named(call.services, name_of_final(call))
+
+
+async def find_named(services: Services, name: FinalName) -> RequestedFinal:
+    """Find a window and its final in this shard, certified or not; or raise NotFound."""
+    catalog, (_, generation, text) = services.queue.state.catalog, name
+    board = catalog.find(name.board) or catalog.board(name.board)
     placed, refused = None, None
     if generation == board.generation:
         try:
@@ -148,7 +166,7 @@ def certificate_of(call: Call, requested: RequestedFinal) -> Certificate:
     """The certificate of the requested version, by default the one in force; or `not_certified`."""
     final, version = requested.final, call.query.get("version")
     if not final.certificates:
-        raise _not_certified(call, requested)
+        raise not_certified(call.services, requested)
     certificate = final.certificate(version)
     if certificate is None:
         versions = ", ".join(map(str, sorted({number for number, _ in final.certificates})))
@@ -222,9 +240,10 @@ def window_stage(state: State, placed: BoardWindow | None, final: Final, now_ms:
     return "closed" if closed or placed.closes_ms <= now_ms else "open"
 
 
-def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
-    state, placed = call.services.queue.state, requested.placed
-    stage = window_stage(state, placed, requested.final, call.services.board_now_ms())
+def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
+    """The error that explains why a window has no certificate in this shard."""
+    state, placed = services.queue.state, requested.placed
+    stage = window_stage(state, placed, requested.final, services.board_now_ms())
     assert placed is not None, "else there is a certificate"
     if not certifiable(placed) or placed.slides:
         return NotFound(
@@ -239,7 +258,7 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
         return NotFound(
             "not_certified", f"{requested.window} is open and accepts entries until {closes}"
         )
-    seeds = call.services.peers.awaited_seeds()
+    seeds = services.peers.awaited_seeds()
     if seeds and requested.final.override is None:
         return NotFound(
             "not_certified",
@@ -247,17 +266,16 @@ def _not_certified(call: Call, requested: RequestedFinal) -> NotFound:
             hint="restore connectivity, or remove obsolete URLs from ring.seeds and restart",
         )
     waiting = waits(requested.space, requested.final, state)
-    if requested.empty and not requested.final.digests:
+    if requested.empty and not requested.final.digests and requested.final.override is None:
         older = requested.generation
-        nothing = NotFound(
+        return NotFound(
             "not_certified",
-            f"{requested.window} is {stage} and has no entries, so it has no final standings",
+            f"{requested.window} is {stage} and has no entries on this agent, so it has no final"
+            " standings",
             hint=f"the board was reset; use `generation` to read generation {older - 1}"
             if older
             else "",
         )
-        nothing.total = 0
-        return nothing
     names = ", ".join(waiting.agents)
     if not names:
         return NotFound(

@@ -6,9 +6,10 @@ others still have to agree on the same standings.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain
-from typing import Annotated
+from typing import Annotated, cast
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -16,21 +17,25 @@ from msgspec import UNSET, UnsetType
 from agent.api.answers import answer_from, time_text
 from agent.api.bans import BY_CHARACTERS_MAX, checked_reason
 from agent.api.call import Call
-from agent.api.final_lookup import LACKS, RequestedFinal, find_final, window_stage
-from agent.api.http.route import Route
+from agent.api.final_lookup import LACKS, RequestedFinal, find_final, name_of_final, window_stage
+from agent.api.final_shards import finals_of_shards
+from agent.api.http.route import DECLARED, Route
+from agent.api.operations import operation_of, run_in
 from agent.api.queries import CLOSED_CODES, DRY_RUN
 from agent.api.services import Services
+from agent.api.shard_answers import parts_of
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.finals import certifiable, override_body
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
-from agent.errors import Conflict, NotFound, OutOfRange, Refused
+from agent.errors import Conflict, Indefinite, NotFound, OutOfRange, Refused, Unavailable
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
 from agent.region.shard_client import ShardCall
 from agent.replica.final_marks import OverrideFinal
 
 WITHOUT_MAX = 64
+CERTIFY_ROUTE = "POST", "/v1/boards/{board}/windows/{window}/certify"
 
 
 class FinalAgent(msgspec.Struct):
@@ -85,7 +90,7 @@ class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
     revise: bool = False
 
 
-def _merged(_: Call, parts: Sequence[OverrideAnswer | None]) -> OverrideAnswer:
+def _merged(parts: Sequence[OverrideAnswer | None]) -> OverrideAnswer:
     """The version that began in the shards whose finals wait, or are to be revised."""
     answered = [part for part in parts if part is not None]
     known = [part for part in answered if not part.refuses] or answered  # of a dry run
@@ -100,6 +105,61 @@ def _merged(_: Call, parts: Sequence[OverrideAnswer | None]) -> OverrideAnswer:
     newest.agents = [agents[name] for name in sorted(agents)]
     newest.says = list(dict.fromkeys(chain(*(part.says for part in differ.values()))))
     return newest
+
+
+class _Plan(msgspec.Struct):
+    """What the receiving shard has decided for all shards.
+
+    versions: as in an override's cell. is_checked: whether this shard has accepted a dry run.
+    """
+
+    version: int
+    versions: tuple[int, ...] = ()
+    is_checked: bool = False
+
+
+async def _certify_shards(call: Call) -> OverrideAnswer:
+    """Start one version in every shard that accepts it, including those not proven empty."""
+    (shards,) = await finals_of_shards(call.services, [name_of_final(call)])
+    candidates = [shard for shard, part in enumerate(shards) if not part.is_empty]
+    if not any(part.has_entries for part in shards):
+        await find_final(call)  # raises if the window is unknown
+        raise _conflict(f"{call.path('window')} has no entries on this agent")
+
+    async def run(shard: int, plan: _Plan, *, dry_run: bool) -> OverrideAnswer:
+        operation = await operation_of(call, CERTIFY_ROUTE, for_client=False)
+        operation.query["dry_run"] = dry_run
+        operation.parts["plan"] = msgspec.json.encode(plan).decode()
+        outcome = await run_in(call.services, shard, operation)
+        return msgspec.msgpack.decode(outcome.body, type=OverrideAnswer)
+
+    plan = _Plan(max(part.version for part in shards) + 1)
+    try:
+        previews = await asyncio.gather(*(run(each, plan, dry_run=True) for each in candidates))
+    except Indefinite as error:
+        raise Unavailable("busy", str(error), hint="nothing was changed; retry shortly") from None
+    if call.query["dry_run"]:
+        return _merged(previews)
+    accepting = [
+        shard for shard, each in zip(candidates, previews, strict=True) if not each.refuses
+    ]
+    plan.is_checked = bool(accepting)
+    if all(part.is_upgraded for part in shards):
+        plan.versions = tuple(
+            plan.version if shard in accepting else part.version
+            for shard, part in enumerate(shards)
+        )
+    # If no shard accepts, the request is repeated to obtain its error.
+    targets = accepting or sorted(candidates, key=lambda shard: not shards[shard].has_entries)
+    results = await asyncio.gather(
+        *(run(shard, plan, dry_run=False) for shard in targets), return_exceptions=True
+    )
+    by_shard = dict(zip(targets, results, strict=True))
+    if all(isinstance(result, Refused) for result in results):
+        raise cast("Refused", results[0])
+    return _merged(
+        parts_of(DECLARED[CERTIFY_ROUTE], [by_shard.get(shard) for shard in range(len(shards))])
+    )
 
 
 SHARD_AGENTS: ShardCall[None, list[str]] = ShardCall("agents", None, list[str])
@@ -127,30 +187,35 @@ async def _names(services: Services, _: None) -> list[str]:
         "not_excludable",
         *CLOSED_CODES,
     ),
-    merge=_merged,
-    lacking=("final_conflict",),
 )
 async def certify_window(call: Call) -> OverrideAnswer:
     """Start a new version of the final standings, optionally excluding unreachable agents."""
     request = await call.decode(OverrideRequest, optional=True)
+    if call.services.shards.count > 1 and call.origin is None:
+        return await _certify_shards(call)
     requested = await find_final(call)
-    if requested.empty and call.services.shards.count > 1:  # the other shards decide
-        raise _conflict(f"{requested.window} has no entries on this agent")
     state, final = call.services.queue.state, requested.final
     members = {agent.name: agent.region for agent in state.ring.active()}
     newest = max((version for version, _ in final.certificates), default=0)
+    plan = _Plan(max(final.version, newest) + 1)
+    if call.origin is not None and "plan" in call.parts:
+        plan = msgspec.json.decode(call.parts["plan"], type=_Plan)
     override = OverrideFinal(
         requested.space,
-        max(final.version, newest) + 1,
+        plan.version,
         await _named(call.services, request.without),
         checked_reason(request.reason),
         call.caller.name[:BY_CHARACTERS_MAX],
+        plan.versions,
     )
-    override_body(override.without, override.reason, override.by)  # refused before a dry run
+    count = call.services.shards.count
+    longest = (plan.version,) * count if count > 1 else ()
+    override_body(override.without, override.reason, override.by, longest)  # also in a dry run
     dry_run: bool = call.query["dry_run"]
     answer = _answer(call, requested, override, members)
     try:
-        _check(call, requested, override.without, members, request)
+        if not plan.is_checked:
+            _check(call, requested, override.without, members, request)
     except Refused as refused:
         if not dry_run:
             raise
@@ -203,7 +268,7 @@ def _check(
         )
     if state.marks.collects(requested.space):
         raise _conflict(f"the entries of {requested.window} have expired")
-    if requested.empty:
+    if requested.empty and call.services.shards.count == 1:
         raise _conflict(f"{requested.window} has no entries on this agent")
     if state.agent in without:
         raise OutOfRange(

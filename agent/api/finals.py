@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
 from itertools import chain
+from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -16,10 +17,10 @@ from agent.api.certificates import (
     PendingFinal,
     certificate_answer,
     history_of,
-    merged_certificate,
     pending_of,
 )
 from agent.api.final_export import (
+    FINAL_ROUTE,
     JSON_LINES,
     RowOrder,
     export,
@@ -27,21 +28,27 @@ from agent.api.final_export import (
     is_export,
 )
 from agent.api.final_lookup import (
+    FinalName,
     RequestedFinal,
     certificate_of,
     check_held,
     check_match,
     find_final,
+    name_of_final,
     read_rows,
 )
+from agent.api.final_shards import Whole, finals_of_shards, whole_final, whole_versions
 from agent.api.http.route import Query, Route
+from agent.api.operations import operation_of, run_in
 from agent.api.queries import GENERATION, LIMIT, OFFSET, SHARD
-from agent.boards.final_rows import CHUNK_ROWS, FinalRow, hash_of_shards, unpack_chunk
+from agent.boards.definition import shape_of
+from agent.boards.final_rows import CHUNK_ROWS, FinalRow, unpack_chunk
 from agent.boards.finals import Certificate
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.crdt.space import decode_space
 from agent.entry import Score, time_ms
-from agent.errors import Malformed
+from agent.errors import Malformed, NotFound
 from agent.finals.export_lines import name_of_row
 from agent.finals.standings import LATE_SHOWN_MAX, Pace
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX, TIME_MS_MAX
@@ -57,7 +64,9 @@ MATCHES = (
     ("If-None-Match", "Return 304 if the final standings have this ETag."),
 )
 FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
-LACKING = ("unknown_board", "unknown_window")  # of a shard that had no member in the window
+LATE_ROUTE = "GET", "/v1/boards/{board}/windows/{window}/late"
+
+Page = TypeVar("Page")
 
 
 class FinalEntry(msgspec.Struct):
@@ -138,20 +147,58 @@ class LateAnswer(msgspec.Struct):
     banned_entries: list[BannedEntry]
 
 
-async def _merged(call: Call, parts: Sequence[FinalAnswer | None]) -> web.StreamResponse:
-    """The final over those of all shards, in the board's order."""
-    known = [part for part in parts if part is not None]
-    certificates = [part.certificate if part else None for part in parts]
-    certificate = merged_certificate(certificates)
+def _spans_shards(call: Call) -> bool:
+    """Whether the request is for the merged standings of several shards."""
+    return call.services.shards.count > 1 and call.origin is None and call.query["shard"] is None
+
+
+def _pin_generation(call: Call) -> FinalName:
+    """Make the request's generation explicit, so that a concurrent reset cannot change it."""
+    name = name_of_final(call)
+    call.query = {**call.query, "generation": name.generation}
+    return name
+
+
+async def _pages_of(
+    call: Call, route: tuple[str, str], kind: type[Page], whole: Whole
+) -> list[Page]:
+    """Each certified shard's page, from its first row to the last one requested."""
+    end = call.query["offset"] + (call.query["limit"] or PAGE_DEFAULT)
+    if end > PAGE_MEMBERS_MAX:
+        raise Malformed(
+            f"offset: offset + limit is {end}; the maximum is {PAGE_MEMBERS_MAX}",
+            hint="to page further on a sharded ring, query each `shard` separately",
+        )
+
+    async def page_of(shard: int, part: CertificateAnswer) -> Page:
+        operation = await operation_of(call, route, for_client=False)
+        operation.query |= {"offset": 0, "limit": end}
+        if route == FINAL_ROUTE:
+            operation.query |= {"version": part.version, "format": "json"}
+            operation.headers["If-Match"] = part.hash
+        outcome = await run_in(call.services, shard, operation)
+        return msgspec.msgpack.decode(outcome.body, type=kind)
+
+    return await asyncio.gather(
+        *(page_of(shard, part) for shard, part in enumerate(whole.parts) if part)
+    )
+
+
+async def _merged(call: Call) -> web.StreamResponse:
+    """The final over those of all shards, in the order that was frozen."""
+    name = _pin_generation(call)
+    (shards,) = await finals_of_shards(call.services, [name])
+    whole = whole_final(name, shards, call.query["version"])
+    certificate = whole.certificate
     headers = {"ETag": f'"{certificate.hash}"', "Cache-Control": "no-cache"}
     if check_match(call, certificate.hash, certificate.version):
         return web.Response(status=304, headers=headers)
-    first, offset = known[0], call.query["offset"]
-    encoding = _encoding_of(call, first)
+    encoding = _encoding_of(call, whole, next(each.space for each in shards if each.certificates))
     order = RowOrder(encoding)
     if is_export(call):
-        return await export_merged(call, certificate, certificates, order, headers)
-
+        return await export_merged(call, whole, order, headers)
+    known = await _pages_of(call, FINAL_ROUTE, FinalAnswer, whole)
+    first, offset = known[0], call.query["offset"]
     stored = (certificate.score_format or INTEGERS).stored
 
     def place(row: FinalEntry) -> tuple[int, int, str]:
@@ -164,19 +211,20 @@ async def _merged(call: Call, parts: Sequence[FinalAnswer | None]) -> web.Stream
         score = stored(row.score)
         row.rank = order.rank(before, score, at)
         before = score, row.rank
-    versions = {each.version for part in known for each in (part.certificate, *part.history)}
-    pending = [part.pending for part in known if part.pending is not None]
+    orders = {part.order for part in whole.parts if part and part.members and part.order}
+    pending = [each.pending for each in shards if each.pending is not None]
     if pending:
         pending[0].waits_for = sorted({*chain(*(each.waits_for for each in pending))})
     merged = msgspec.structs.replace(
         first,
         certificate=certificate,
         history=[
-            merged_certificate([_at(part, version) if part else None for part in parts])
-            for version in sorted(versions - {certificate.version}, reverse=True)
+            each.certificate
+            for version, each in whole_versions(shards).items()
+            if version != certificate.version
         ],
         pending=pending[0] if pending else None,
-        conflict=any(part.conflict for part in known),
+        conflict=len(orders) > 1 or any(part.conflict for part in known),
         late=sum(part.late for part in known),
         offset=offset,
         total=certificate.members,
@@ -185,22 +233,22 @@ async def _merged(call: Call, parts: Sequence[FinalAnswer | None]) -> web.Stream
     return call.answer(merged, headers=headers)
 
 
-def _encoding_of(call: Call, part: FinalAnswer) -> ScoreEncoding:
-    """What orders the rows of a final's parts.
-
-    It stands in certificates, but for those from before the ring had shards: then as the board
-    orders now.
-    """
-    if part.certificate.order is not UNSET:
-        return ScoreEncoding(*part.certificate.order)
-    board = call.services.queue.state.catalog.board(part.board)
-    return board.place(board.resolve(part.window, call.services.board_now_ms())).encoding
-
-
-def _at(part: FinalAnswer, version: int) -> CertificateAnswer | None:
-    """The newest version of a shard's final that is not above another one."""
-    known = [each for each in (part.certificate, *part.history) if each.version <= version]
-    return max(known, key=lambda each: each.version, default=None)
+def _encoding_of(call: Call, whole: Whole, space: bytes) -> ScoreEncoding:
+    """The order of the rows: from a certificate, or else from a definition of the same shape."""
+    for part in whole.parts:
+        if part is not None and part.order is not UNSET:
+            return ScoreEncoding(*part.order)
+    decoded = decode_space(space)
+    assert decoded is not None
+    board = call.services.queue.state.catalog.board(decoded.board)
+    placed = board.place(board.resolve(decoded.window, call.services.board_now_ms()))
+    if shape_of(placed.definition, placed.counted.series) != decoded.shape:
+        raise NotFound(
+            "not_certified",
+            f"the order of {decoded.window} was not recorded, and the board has changed since",
+            hint="query each `shard` separately",
+        )
+    return placed.encoding
 
 
 @Route(
@@ -209,8 +257,6 @@ def _at(part: FinalAnswer, version: int) -> CertificateAnswer | None:
     "read",
     answer=FinalAnswer,
     query=(OFFSET, ROWS, GENERATION, VERSION, FORMAT, SHARD),
-    merge=_merged,
-    lacking=LACKING,
     codes=(*FINAL_CODES, "final_changed"),
     streamed=JSON_LINES,
     headers=MATCHES,
@@ -219,6 +265,8 @@ def _at(part: FinalAnswer, version: int) -> CertificateAnswer | None:
 async def show_final(call: Call) -> web.StreamResponse:
     """Get a page of a window's final standings, or export them as signed JSON Lines."""
     exports = is_export(call)
+    if _spans_shards(call):
+        return await _merged(call)
     requested = await find_final(call)
     certificate = certificate_of(call, requested)
     known = check_match(call, certificate.hash.hex(), certificate.version)
@@ -296,17 +344,25 @@ def _entry(state: State, board: str, row: FinalRow, score_format: ScoreFormat) -
     return entry
 
 
-def _merged_late(call: Call, parts: Sequence[LateAnswer | None]) -> LateAnswer:
+async def _merged_late(call: Call) -> LateAnswer:
     """What came after the finals of all shards; the rank of a banned member is that in its own."""
-    known = [part for part in parts if part is not None]
+    name = _pin_generation(call)
+    (shards,) = await finals_of_shards(call.services, [name])
+    whole = whole_final(name, shards, None)
+    known = await _pages_of(call, LATE_ROUTE, LateAnswer, whole)
+    if [part.hash for part in known] != [part.hash for part in whole.parts if part]:
+        raise NotFound(
+            "not_certified",
+            f"a new version of {name.window} is certified in only some shards",
+            hint="retry when it is certified in all shards",
+        )
     offset, end = call.query["offset"], call.query["offset"] + call.query["limit"]
     entries = sorted(chain(*(part.entries for part in known)), key=lambda entry: entry.member)
     banned = sorted(chain(*(part.banned_entries for part in known)), key=lambda entry: entry.rank)
-    hashes = [bytes.fromhex(part.hash) if part else None for part in parts]
     return msgspec.structs.replace(
         known[0],
-        version=max(part.version for part in known),
-        hash=hash_of_shards(hashes).hex(),
+        version=whole.certificate.version,
+        hash=whole.certificate.hash,
         late=sum(part.late for part in known),
         banned=sum(part.banned for part in known),
         offset=offset,
@@ -320,12 +376,12 @@ def _merged_late(call: Call, parts: Sequence[LateAnswer | None]) -> LateAnswer:
     "/v1/boards/{board}/windows/{window}/late",
     "read",
     query=(OFFSET, LIMIT, GENERATION, SHARD),
-    merge=_merged_late,
-    lacking=LACKING,
     codes=FINAL_CODES,
 )
 async def show_late(call: Call) -> LateAnswer:
     """List score changes and bans since a window was certified."""
+    if _spans_shards(call):
+        return await _merged_late(call)
     requested = await find_final(call)
     certificate = certificate_of(call, requested)
     check_held(requested, certificate)

@@ -14,12 +14,12 @@ from msgspec import UNSET, UnsetType
 from agent.api.answers import time_text
 from agent.api.call import Call
 from agent.api.certificates import Mode, certificate_answer
-from agent.api.final_lookup import board_of, generation_of, prefix_of, window_stage
+from agent.api.final_lookup import FinalName, board_of, generation_of, prefix_of, window_stage
+from agent.api.final_shards import ShardFinal, finals_of_shards, whole_versions
 from agent.api.http.route import Route
 from agent.api.queries import GENERATION, LIMIT, OFFSET, SHARD
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Stage
-from agent.boards.final_rows import hash_of_shards
 from agent.boards.finals import Final, certifiable
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.slot import Kind
@@ -82,7 +82,7 @@ class WindowsAnswer(msgspec.Struct):
 STAGES: Sequence[Stage] = get_args(Stage)
 
 
-def _merged(call: Call, answers: Sequence[WindowsAnswer]) -> WindowsAnswer:
+async def _merged(call: Call, answers: Sequence[WindowsAnswer]) -> WindowsAnswer:
     """The windows that any shard has; each is as far as the last shard with it."""
     first, names = answers[0], list[str]()
     parts: dict[str, list[WindowState | None]] = {}
@@ -95,28 +95,36 @@ def _merged(call: Call, answers: Sequence[WindowsAnswer]) -> WindowsAnswer:
     ids = sorted(parts, reverse=True)
     ids.sort(key=lambda each: names.index(name_of_id(each)))
     offset, limit = call.query["offset"], call.query["limit"]
-    page = [_merged_state(parts[each]) for each in ids[offset : offset + limit]]
+    shown = ids[offset : offset + limit]
+    certified = [each for each in shown if any(part and part.final for part in parts[each])]
+    finals = await finals_of_shards(
+        call.services, [FinalName(first.board, first.generation, each) for each in certified]
+    )
+    shards = dict(zip(certified, finals, strict=True))
+    page = [_merged_state(parts[each], shards.get(each, ())) for each in shown]
     total = max(len(ids), *(answer.total for answer in answers))
     return WindowsAnswer(first.board, first.generation, page, offset, total)
 
 
-def _merged_state(parts: Sequence[WindowState | None]) -> WindowState:
+def _merged_state(parts: Sequence[WindowState | None], shards: Sequence[ShardFinal]) -> WindowState:
     known = [part for part in parts if part is not None]
     merged = min(known, key=lambda part: STAGES.index(part.state))
     waits = {*chain(*(part.waits_for or () for part in known))}
     merged.waits_for = sorted(waits) or UNSET
-    finals = [part.final for part in known if part.final is not UNSET]
     merged.final = UNSET
-    if len(finals) == len(known):
-        newest = max(finals, key=lambda final: final.version)
-        hashes = [part and part.final and bytes.fromhex(part.final.hash) for part in parts]
+    whole = next(iter(whole_versions(shards).values()), None)
+    if whole is not None:
+        certificate = whole.certificate
+        merged.state = "certified"
         merged.final = FinalOfWindow(
-            newest.version,
-            hash_of_shards(hash_ or None for hash_ in hashes).hex(),
-            newest.mode,
-            sum(final.members for final in finals),
-            max(final.certified_at for final in finals),
+            certificate.version,
+            certificate.hash,
+            certificate.mode,
+            certificate.members,
+            max(min(part.certified_at.values()) for part in whole.parts if part),
         )
+    elif merged.state == "certified":
+        merged.state = "closed"
     return merged
 
 

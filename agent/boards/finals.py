@@ -19,11 +19,12 @@ kept, and the older one is in force until these agents have certified the newer 
 
     d agent              (version, number, digest)                     number: counts up
     f agent              (version, number, `frozen_body`, or empty: thawed)
-    o version agent      (1, ms, [without, reason, by])
+    o version agent      (1, ms, [without, reason, by]); on a ring with shards, `versions` follows
     Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards;
                          the score format follows on boards with decimals or columns
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
                          agents store and forward this mark, and skip it as unreadable
+    o 0 !                (1, 0, empty): this shard's cells were deleted without a certificate
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from typing import Literal, NamedTuple, TypeAlias
 import msgpack
 import msgspec
 
-from agent.boards.catalog import BoardWindow
+from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.score_encoding import TICKS_MS, ScoreEncoding
 from agent.boards.score_format import EXACT_BITS, INTEGERS, ScoreFormat
@@ -70,13 +71,18 @@ class Said(NamedTuple):
 
 
 class Override(NamedTuple):
-    """An operator's override: the final is made anew, without these agents."""
+    """An operator's override: the final is made anew, without these agents.
+
+    versions: by shard, the version that is its part of this one. Empty without shards, and if the
+        ring had an agent without the feature `shard_finals`.
+    """
 
     version: int
     at_ms: int
     without: tuple[str, ...]
     reason: str
     by: str
+    versions: tuple[int, ...] = ()
 
 
 class Certificate(NamedTuple):
@@ -135,13 +141,16 @@ def frozen_copy(mark: bytes) -> tuple[bytes, ScoreFormat]:
     return mark[-HASH_BYTES:], _format_in(body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
 
 
-def override_body(without: Iterable[str], reason: str, by: str) -> bytes:
+def override_body(
+    without: Iterable[str], reason: str, by: str, versions: tuple[int, ...] = ()
+) -> bytes:
     """The body of an override's cell.
 
     Raises:
         Malformed: it is too long.
     """
-    return body.pack([sorted(without), reason, by], "without and reason", BODY_BYTES_MAX)
+    fields = [sorted(without), reason, by, *([versions] if versions else [])]
+    return body.pack(fields, "without and reason", BODY_BYTES_MAX)
 
 
 @dataclass(slots=True)
@@ -150,6 +159,7 @@ class Final:
 
     digests, frozen: by agent. overrides, certificates: by (version, agent); of a certificate also
     the time at which its agent has certified it. omissions: (version, omitted agent).
+    discarded: whether cells were deleted without a certificate.
     """
 
     digests: dict[str, Said] = field(default_factory=dict)
@@ -157,6 +167,7 @@ class Final:
     overrides: dict[tuple[int, str], Override] = field(default_factory=dict)
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
     omissions: set[tuple[int, str]] = field(default_factory=set)
+    discarded: bool = False
 
     def take(self, slot: bytes, value: Value) -> None:
         """Take over one cell; pass over one of another kind or an unreadable one."""
@@ -173,12 +184,17 @@ class Final:
         if kind == Kind.CERTIFICATE and name.startswith(OMITTED):
             self.omissions.add((version, name.removeprefix(OMITTED)))
             return
+        if name == OMITTED:
+            self.discarded = True
+            return
         content = body.unpack(value[2])
         if kind == Kind.OVERRIDE:
             match content:
-                case [list(without), str(reason), str(by)]:
+                case [list(without), str(reason), str(by), *more]:
                     names = tuple(map(str, without))
-                    self.overrides[version, name] = Override(version, minor, names, reason, by)
+                    self.overrides[version, name] = Override(
+                        version, minor, names, reason, by, _versions_in(more)
+                    )
             return
         match content:
             case [bytes(hash_), int(members), list() | int() as agents, *more] if (
@@ -375,6 +391,13 @@ def _order_in(more: list[object]) -> Order | None:
     return None
 
 
+def _versions_in(more: list[object]) -> tuple[int, ...]:
+    match more:
+        case [list(versions), *_] if all(isinstance(each, int) for each in versions):
+            return tuple(versions)
+    return ()
+
+
 def _format_in(fields: object = None) -> ScoreFormat:
     try:
         return msgspec.convert(fields, ScoreFormat).checked() if fields else INTEGERS
@@ -388,6 +411,17 @@ def certifiable(placed: BoardWindow) -> bool:
     if placed.definition.rule_type.sketched or not counted.shown:
         return False
     return not counted.series.endless and counted.series.certify
+
+
+def certified_series(catalog: Catalog) -> set[bytes]:
+    """The series that get final standings. A shard sets their marks even without cells."""
+    return {
+        counted.marks
+        for board in catalog
+        if not board.scoring.sketched
+        for counted in board.counted
+        if counted.shown and counted.series.certify and not counted.series.endless
+    }
 
 
 def content_digest(

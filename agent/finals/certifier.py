@@ -145,6 +145,8 @@ class Certifier:
         self._conflicts: set[bytes] = set()
         self._late_due, self._late_at = True, 0.0
         self.counts = CertifyingCounts()
+        # On a manual clock: the real time at which another shard's certificate was first read.
+        self.first_read_ms: dict[bytes, int] = {}
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums, and wakes the loop where marks have changed."""
@@ -188,6 +190,10 @@ class Certifier:
             len(self._conflicts),
             self._loop.error,
         )
+
+    def is_pending(self, space: bytes) -> bool:
+        """Whether this agent is certifying a window."""
+        return space in self._pending
 
     def late_of(self, space: bytes) -> LateList:
         """The changes that came after a window's final, as of the last comparison."""
@@ -273,7 +279,7 @@ class Certifier:
         self._done &= closed
         if not self._certificates_read:
             certified = await self._readers.read(
-                lambda snapshot: snapshot.marked([Kind.CERTIFICATE])
+                lambda snapshot: snapshot.marked([Kind.CERTIFICATE, Kind.DIGEST])
             )
             self._attend.update(certified)
             self._certificates_read = True

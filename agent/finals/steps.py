@@ -15,6 +15,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.final_blockers import Waits, waits_of
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.finals import (
+    DIGEST_BYTES,
     Certificate,
     Final,
     Order,
@@ -86,6 +87,7 @@ class PendingWindow:
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
     fetching: whether the rows of its certificate are not here yet.
+    orders: by digest, the order of the standings that were frozen with it.
     """
 
     sum: DigestSum | None = None
@@ -95,6 +97,7 @@ class PendingWindow:
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
     fetching: bool = False
+    orders: dict[bytes, Order] = field(default_factory=dict)
 
     def begin_sum(self, state: State) -> DigestSum:
         """Follow the window's sum from now on; the caller reads it."""
@@ -226,19 +229,47 @@ def next_action(
             return Say(step, SayFinal(space, Kind.FROZEN, final.version, b""))
         case Step.ADOPT if not promises and state.agent in final.excluded:
             return Wait()  # the time of its certificate says how long late results are kept
-        case Step.ADOPT | Step.CERTIFY:
-            certificate = final.in_force
-            if step == Step.CERTIFY:
-                order = order_of(placed.encoding) if has_shards and placed is not None else None
-                certificate = _certificate(final, state, held, order)
-            assert certificate is not None
-            packed = certificate.packed()
-            mark = SayFinal(space, Kind.CERTIFICATE, certificate.version, packed)
-            return Say(step, mark, certificate)
+        case Step.ADOPT:
+            assert final.in_force is not None
+            return _say_certificate(step, space, final.in_force)
+        case Step.CERTIFY:
+            return (
+                _certify_in_shard(space, pending, final, held, state, digest)
+                if has_shards
+                else _say_certificate(step, space, _certificate(final, state, held, None))
+            )
         case Step.SAY | Step.FREEZE:
             assert digest is not None
             pending.bans = state.bans
             return Say(step, mark_of_digest(step, space, final, state, digest, pending))
+
+
+def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
+    mark = SayFinal(space, Kind.CERTIFICATE, certificate.version, certificate.packed())
+    return Say(step, mark, certificate)
+
+
+def _certify_in_shard(
+    space: bytes,
+    pending: PendingWindow,
+    final: Final,
+    held: Mapping[bytes, int],
+    state: State,
+    digest: bytes | None,
+) -> Action:
+    """Certify with the order that was frozen, which may no longer be the board's.
+
+    After a restart, only an unchanged digest shows that the order is the same.
+    """
+    frozen = (final.said(Kind.FROZEN, state.agent) or b"")[:DIGEST_BYTES]
+    order, placed = pending.orders.get(frozen), state.catalog.placed(space)
+    if order is None:
+        if placed is None or digest is None:
+            return Wait()
+        if digest != frozen:
+            return Say(Step.THAW, SayFinal(space, Kind.FROZEN, final.version, b""))
+        order = order_of(placed.encoding)
+    return _say_certificate(Step.CERTIFY, space, _certificate(final, state, held, order))
 
 
 def _digest_to_say(
@@ -267,6 +298,7 @@ def mark_of_digest(
         return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
     copy, placed = pending.copied[digest], state.catalog.placed(space)
     assert placed is not None
+    pending.orders = {digest: order_of(placed.encoding)}
     mark = frozen_body(digest, copy.hash, placed.definition.score_format)
     return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
 

@@ -16,6 +16,7 @@ class Seeds:
     urls: the seeds that may lead to another agent.
     reached: the seeds at which an agent of the ring has responded.
     own_urls: the URLs at which this agent has reached itself, possibly through a load balancer.
+    regions: the region of each seed that another shard has identified.
     """
 
     def __init__(self, config: Config) -> None:
@@ -23,6 +24,7 @@ class Seeds:
         self.own_urls = {config.advertise}
         self.urls = {seed.rstrip("/") for seed in config.ring.seeds} - self.own_urls
         self.reached: set[str] = set()
+        self.regions: dict[str, str] = {}
 
     @property
     def unreached(self) -> set[str]:
@@ -38,9 +40,12 @@ class Seeds:
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
         if not peer_urls:
             return sorted(self.urls)
-        if self._config.ring.shards > 1:
-            return []  # a seed that runs only other shards never responds on this shard's port
-        return sorted(self.unreached - peer_urls)
+        # A machine that runs only other shards never responds on this shard's port. Its region
+        # then runs this shard on another machine.
+        known = {agent.region for agent in ring.agents.values()}
+        return sorted(
+            url for url in self.unreached - peer_urls if self.regions.get(url) not in known
+        )
 
     async def reached_self(self, url: str) -> None:
         """Record that `url` led to this agent, and drop the seed if it cannot lead elsewhere."""

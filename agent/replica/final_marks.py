@@ -90,6 +90,21 @@ class MarkOmission(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class MarkDiscarded(Operation):
+    """Record that windows expire uncertified, so that this shard does not appear to be empty."""
+
+    spaces: tuple[bytes, ...]
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Write the missing marks. Every agent writes the same value."""
+        keys = [versioned_key(Kind.OVERRIDE, space, 0, OMITTED) for space in self.spaces]
+        missing = [key for key in keys if batch.value(key) is None]
+        for key in missing:
+            batch.write(key, (1, 0, b""))
+        return bool(missing)
+
+
+@dataclass(frozen=True, slots=True)
 class OverrideFinal(Operation):
     """Begin the next version of a window's final without some agents: an operator asks for it."""
 
@@ -98,6 +113,7 @@ class OverrideFinal(Operation):
     without: tuple[str, ...]
     reason: str
     by: str
+    versions: tuple[int, ...] = ()
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""
@@ -112,7 +128,8 @@ class OverrideFinal(Operation):
                 f"version: {self.version} was already started on this agent",
                 hint="reload the window's final standings",
             )
-        batch.write(key, (1, batch.now_ms, override_body(self.without, self.reason, self.by)))
+        content = override_body(self.without, self.reason, self.by, self.versions)
+        batch.write(key, (1, batch.now_ms, content))
         return True
 
 

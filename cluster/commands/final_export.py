@@ -134,9 +134,12 @@ class Hashes:
 
     def fit(self) -> bool:
         """Whether they are those of the header."""
-        hashes = [part.digest() if part.members else None for part in self._parts]
         if self._header.shards is UNSET:
             return self._parts[0].digest().hex() == self._header.hash
+        hashes = [
+            part.digest() if part.members or listed else None
+            for part, listed in zip(self._parts, self._header.shards, strict=True)
+        ]
         shown = [None if hash_ is None else hash_.hex() for hash_ in hashes]
         return (shown, hash_of_shards(hashes).hex()) == (self._header.shards, self._header.hash)
 

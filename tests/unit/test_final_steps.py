@@ -30,7 +30,7 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
-from agent.finals.steps import Copied, PendingWindow, mark_of_digest, next_action
+from agent.finals.steps import Copied, PendingWindow, Wait, mark_of_digest, next_action
 from agent.replica.board_changes import Reset
 from tests.unit.core_agents import TODAY, three
 from tests.unit.test_score_formats import POINTS, TIME, defined
@@ -272,3 +272,17 @@ def test_score_format_survives_a_reset_between_freezing_and_certifying(fields):
     agent.must(Reset("b", defined(decimals=1)))
     action = next_action(space, PendingWindow(), said.final, {HASH: 3}, agent.state)
     assert action.certificate == Certificate(0, HASH, 3, ("a",), None, definition.score_format)
+
+
+def test_shard_certifies_the_frozen_order_after_a_reset_or_not_at_all():
+    (agent,) = three(defined(rule="best", windows=[{"name": "day"}]), names="a")
+    space, said = agent.space("b", TODAY), Said()
+    pending = PendingWindow(copied={D1: Copied(HASH, 0)})
+    said.frozen("a", mark_of_digest(Step.FREEZE, space, said.final, agent.state, D1, pending).said)
+    agent.must(Reset("b", defined(rule="best", order="low")))
+    action = next_action(space, pending, said.final, {HASH: 3}, agent.state, has_shards=True)
+    _, is_low, *_ = action.certificate.order
+    assert is_low is False
+    restarted = PendingWindow()
+    action = next_action(space, restarted, said.final, {HASH: 3}, agent.state, has_shards=True)
+    assert isinstance(action, Wait)

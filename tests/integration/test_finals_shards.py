@@ -1,0 +1,145 @@
+"""Final standings of a sharded ring are whole or absent."""
+
+import json
+
+import pytest
+import pytest_asyncio
+
+from tests.integration.sharded_finals_rig import members, ranked, running_finals
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+SCORES = {name: 10 + number for number, name in enumerate(members(1, 4) + members(0, 4))}
+SECOND = {name: SCORES[name] for name in members(1, 4)}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def finals():
+    async with running_finals(("eu", "us"), 2) as running:
+        yield running
+
+
+async def test_partitioned_shard_is_unknown_even_after_reset_or_retirement(finals):
+    boards = ("healed", "reset", "retired")
+    for board in boards:
+        await finals.board(board)
+    finals.cut_first_shard()
+    for board in boards:
+        await finals.play("us", board, SCORES)
+    day = await finals.next_day()
+    for board in boards:
+        for name in ("eu", "us"):
+            await finals.final(name, board, day, "shard=1")
+            await finals.assert_absent(name, board, day)
+    await finals.send("eu", "POST", "/v1/boards/reset/reset")
+    await finals.send("eu", "DELETE", "/v1/boards/retired")
+    await finals.assert_absent("eu", "reset", day, "generation=0")
+    assert (await finals.get("eu", "retired", day))[1]["code"] == "not_certified"
+    finals.ring.heal()
+    hashes = {
+        await finals.assert_whole(name, "healed", day, ranked(SCORES)) for name in ("eu", "us")
+    }
+    assert len(hashes) == 1
+    await finals.assert_absent("eu", "reset", day, "generation=0")
+    assert (await finals.get("eu", "retired", day))[1]["code"] == "not_certified"
+
+
+async def test_empty_shard_is_final_after_expiry_and_a_reset_to_another_order(finals):
+    await finals.board("idle", "best")
+    await finals.play("us", "idle", SECOND, "score")
+    day = await finals.next_day()
+    digest = await finals.assert_whole("eu", "idle", day, ranked(SECOND))
+    await finals.next_day(4)
+    await eventually(lambda: not finals.cells_in("eu", "idle", day), poll_s=0.1)
+    assert await finals.assert_whole("eu", "idle", day, ranked(SECOND)) == digest
+    definition = {"rule": "best", "order": "low", "ties": "member", "windows": [{"name": "day"}]}
+    await finals.send("eu", "POST", "/v1/boards/idle/reset", definition)
+    assert await finals.assert_whole("eu", "idle", day, ranked(SECOND), "generation=0") == digest
+
+
+async def test_override_of_an_empty_shard_keeps_its_hash_until_revised(finals):
+    await finals.board("late")
+    finals.cut_first_shard()
+    await finals.play("eu", "late", SECOND)
+    await finals.play("us", "late", {name: SCORES[name] for name in members(0, 4)})
+    day = await finals.next_day()
+    await finals.final("eu", "late", day, "shard=1")
+    await finals.assert_absent("eu", "late", day)
+
+    async def overridden():
+        return (await finals.certify("eu", "late", day, without=["us"]))[0] == 200
+
+    await eventually(overridden, poll_s=0.1)
+    digest = await finals.assert_whole("eu", "late", day, ranked(SECOND), version=1)
+    url = f"{finals.ring['eu'].url}/v1/boards/late/windows/{day}/final?format=jsonl"
+    async with finals.session.get(url) as response:
+        header = json.loads((await response.read()).splitlines()[0])
+    assert header["shards"][0] is None  # as released verifiers expect
+    finals.ring.heal()
+
+    async def late():
+        return (await finals.get("us", "late", day, "late"))[1].get("late")
+
+    await eventually(late, equals=4, poll_s=0.1)
+    assert await finals.assert_whole("us", "late", day, ranked(SECOND)) == digest
+    assert (await finals.certify("eu", "late", day, revise=True))[0] == 200
+    await finals.assert_whole("eu", "late", day, ranked(SCORES), version=2)
+
+
+async def test_revision_is_served_only_when_all_shards_have_certified_it(finals):
+    await finals.board("revised")
+    await finals.play("eu", "revised", SCORES)
+    day = await finals.next_day()
+    digest = await finals.assert_whole("eu", "revised", day, ranked(SCORES))
+    assert await finals.assert_whole("us", "revised", day, ranked(SCORES)) == digest
+    finals.cut_first_shard()
+    assert (await finals.certify("eu", "revised", day, revise=True))[0] == 200
+    for name in ("eu", "us"):  # shard 0 of us has not heard of the revision
+        await finals.final(name, "revised", day, "shard=1", version=1)
+        assert (await finals.final(name, "revised", day))["certificate"]["version"] == 0
+        assert (await finals.get(name, "revised", day, query="version=1"))[0] == 404
+    finals.ring.heal()
+    await finals.assert_whole("us", "revised", day, ranked(SCORES), version=1)
+
+
+async def test_shard_whose_members_are_all_banned_exports_a_valid_file(finals):
+    await finals.board("banned")
+    cheater = members(0, 5)[-1]
+    await finals.play("eu", "banned", SECOND | {cheater: 99})
+    await finals.send("eu", "PUT", f"/v1/bans/{cheater}", {})
+    day = await finals.next_day()
+    await finals.assert_whole("eu", "banned", day, ranked(SECOND))
+
+
+async def test_shard_that_expired_uncertified_is_not_empty(finals):
+    await finals.board("toggled")
+    finals.cut_first_shard()
+    await finals.play("us", "toggled", SCORES)
+    day = await finals.next_day()
+    await finals.final("eu", "toggled", day, "shard=1")
+    windows = [{"name": "day", "keep": "2d", "certify": False}, {"name": "all"}]
+    for name in ("eu", "us"):
+        body = {"rule": "sum", "ties": "member", "windows": windows}
+        await finals.send(name, "PUT", "/v1/boards/toggled", body)
+    finals.ring.heal()
+    await finals.next_day(4)
+    await eventually(lambda: not finals.cells_in("us", "toggled", day), poll_s=0.1)
+    await finals.assert_absent("us", "toggled", day)
+
+
+async def test_seed_that_never_responded_delays_the_final(finals):
+    absent = await finals.ring.add("ap", start=False)
+    await finals.ring.stop("eu")
+    finals.ring.change("eu", "ring", "seeds", [finals.ring["us"].advertise, absent.advertise])
+    await finals.start("eu")
+    await finals.board("seeded")
+    await finals.play("eu", "seeded", SCORES)
+    day = await finals.next_day()
+
+    async def waits_for_seed():
+        return absent.advertise in (await finals.get("eu", "seeded", day))[1].get("detail", "")
+
+    await eventually(waits_for_seed, poll_s=0.1)
+    await finals.assert_absent("eu", "seeded", day)
+    await finals.start("ap")
+    await finals.assert_whole("eu", "seeded", day, ranked(SCORES))
