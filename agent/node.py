@@ -269,6 +269,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
                 *(gossip.run(), snapshots.run(), cell_scrubber.run(), auditor.run()),
                 *(collector.run(), certifier.run(), _end_when_left(services, left)),
                 *(services.policy.run(), services.overload.run(), identify_seeds(services)),
+                ranks.sets.health.run(),
                 *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
             ):
                 loops.create_task(loop)
