@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 STEPS = 150
 THEMES = (
     "boards",
+    "corrections",
     "disks",
     "finals",
+    "formats",
     "identity",
     "keyed",
     "means",
     "members",
     "network",
+    "reuse",
     "windows",
 )
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from agent.boards.rules.base import ReadSet
 from agent.crdt.member_status import Status
 from agent.replica.exchange import Reply, Request
-from cluster.simulator import final_rows, keeping, repair
+from cluster.simulator import final_rows, keeping, plain, repair
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.history import History
 from cluster.simulator.invariants import Claims
@@ -289,6 +291,7 @@ class Ending:
             if list(agent.state.catalog) != list(first.agent.state.catalog):
                 problems.append(f"a{place.index} and a{first.index} have different boards")
             problems += world.keyed.problems(f"a{place.index}", cells)
+            problems += world.corrections.problems(f"a{place.index}", cells)
             problems += world.actors.problems(f"a{place.index}", cells)
             if world.settings.keeps:
                 there = {member.name for member in self._members()}
@@ -300,7 +303,7 @@ class Ending:
                     agent, min(map(world.clock, range(len(self._places))))
                 )
                 problems += final_rows.name_problems(agent, cells)
-            problems += score_problems(agent, history)
+            problems += score_problems(agent, history, world.seen)
             problems += Claims().problems(agent, history, world.faults.copied_names)
             alarms = agent.alarms
             raised = alarms.covered_changed or alarms.forked or alarms.peer_ahead
@@ -309,7 +312,7 @@ class Ending:
         return problems
 
 
-def score_problems(agent: SimulatedAgent, history: History) -> list[str]:
+def score_problems(agent: SimulatedAgent, history: History, seen: Counter[str]) -> list[str]:
     """Whether every score that an agent would show is the plain one."""
     problems = []
     snapshot = agent.disk.snapshot()
@@ -320,11 +323,18 @@ def score_problems(agent: SimulatedAgent, history: History) -> list[str]:
             score = history.score_of(space, member, cells)
             if (standing and standing[:2]) != score:
                 problems.append(f"{agent.name}: {member!r} has {standing}, not {score}")
-            if definition.rule != "sum":
-                continue
-            if definition.results:
+            if score and definition.rule != "mean":
+                shown = definition.score_format.show(score.score)
+                if shown != plain.shown(definition, score.score):
+                    problems.append(f"{agent.name}: {member!r} has {score}, shown as {shown}")
+            if definition.best_of:
+                kinds = Counter(slot[:1] for slot, _ in slots)
+                seen["result outside the best"] += kinds[b"K"] - kinds[b"X"] > definition.best_of
+                seen["retraction with best_of"] += kinds[b"X"]
+            if definition.rule != "sum" or definition.results:
                 continue
             loaded = agent.disk.load(ReadSet(totals={(space, member)})).totals[space, member]
-            if loaded is None or loaded[:2] != score:
+            kept = definition.scoring.standing(loaded)
+            if loaded is None or (kept and kept[:2]) != score:
                 problems.append(f"{agent.name}: the total of {member!r} is {loaded}, not {score}")
     return problems

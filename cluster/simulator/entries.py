@@ -13,10 +13,11 @@ from random import Random
 from msgspec.structs import replace as replace_spec
 
 from agent.boards.definition import Definition
+from agent.boards.score_format import Column
 from agent.boards.windows.spec import WindowSpec
 from cluster.simulator import events as ev
 from cluster.simulator.events import HOUR_MS, START_MS, Event, Figure
-from cluster.simulator.plain import ADDED
+from cluster.simulator.plain import ADDED, column_weights
 
 MEMBERS = ("ada", "bo", "cy", "dan")
 ERASABLE = ("dan", "eve")
@@ -53,6 +54,23 @@ _CLOSING = tuple(
     WindowSpec("hour", grace=grace, keep=keep)
     for grace, keep in (("1s", "1m"), ("2s", "1m"), ("2s", "1h"), ("4s", "1h"))
 )
+_SERIES = ((ALL,), (ALL, DAY), (ALL, _HOURS[2]))
+_COLUMNS = (
+    Column("points", -2_000, 2_000),
+    Column("penalty", -200, 200, order="low", decimals=1),
+    Column("goals", -2_000, 2_000),
+)
+
+
+def _in_each_series(definition: Definition) -> tuple[Definition, ...]:
+    return tuple(replace_spec(definition, windows=windows) for windows in _SERIES)
+
+
+def _keeping_results(definition: Definition) -> tuple[Definition, ...]:
+    series = ((DAY,), (DAY, HOUR))
+    return tuple(replace_spec(definition, results="keep", windows=windows) for windows in series)
+
+
 THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     "keyed": {"clicks": _KEYED, "wins": _KEYED},
     "windows": {
@@ -92,6 +110,25 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
             Definition(rule="mean", results="keep", min_entries=2, windows=(DAY, HOUR)),
         ),
     },
+    "reuse": {"clicks": _in_each_series(Definition(rule="sum", key_retention="3h"))},
+    "formats": {
+        "clicks": _in_each_series(Definition(rule="sum", decimals=2, key_retention="10m")),
+        "laps": _in_each_series(Definition(rule="best", order="low", decimals=3)),
+        "stars": _in_each_series(Definition(rule="mean", decimals=1)),
+        "league": _in_each_series(Definition(rule="sum", columns=_COLUMNS)),
+        "records": _in_each_series(Definition(rule="best", columns=_COLUMNS)),
+        "form": _in_each_series(Definition(rule="latest", columns=_COLUMNS)),
+        "races": _keeping_results(Definition(rule="sum", best_of=2, decimals=1)),
+        "rounds": _keeping_results(Definition(rule="sum", best_of=2, order="low")),
+        "jumps": _keeping_results(Definition(rule="mean", best_of=2)),
+    },
+    "corrections": {
+        "clicks": _in_each_series(Definition(rule="sum", key_retention="1d")),
+        "league": _in_each_series(Definition(rule="sum", columns=_COLUMNS, key_retention="1d")),
+        "laps": _in_each_series(Definition(rule="best", order="low", decimals=3)),
+        "records": _in_each_series(Definition(rule="best")),
+        "mood": _in_each_series(Definition(rule="latest")),
+    },
     # The run begins with the hour: that of before closes while it lasts.
     "finals": {
         "laps": tuple(
@@ -106,6 +143,13 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
 }
 """By theme and board, the definitions that it may have: all of one shape. The other themes draw
 from `DEFINITIONS` in script.py."""
+_NAMES = {
+    "boards": (*MEMBERS, "eve"),
+    "finals": (*MEMBERS, "eve"),
+    "formats": ("ada", "dan"),
+    "corrections": ("ada", "dan"),
+}
+REUSE_GAP_MS = 46 * 60_000  # far enough for a key to name a new event
 
 
 class Entries:
@@ -144,6 +188,11 @@ class Entries:
                 return self._moderate(at, place), []
             case "contrary":
                 return self._contrary(at, place, agents)
+            case "reuse":
+                first, *later = self._reuse(at, agents)
+                return first, later
+            case "correct":
+                return self._adjust(at, place, agents)
             case _:
                 return self._entries(at, place, agents)
 
@@ -171,6 +220,12 @@ class Entries:
         if figure.key is not None:
             times = r.choice((0, 1, 1, 2))
             later += [self._retry(figure, at, r.randrange(agents)) for _ in range(times)]
+        if self._theme == "formats" and self._is_kept(figure):
+            imported = (replace(self._figure(at, board=figure.board), imported=True),)
+            later += [
+                ev.Writes(at + r.randint(0, 400), r.randrange(agents), (imported,))
+                for _ in range(r.randint(1, 2))
+            ]
         return ev.Writes(at, place, tuple(requests), disk), later
 
     def _retry(self, figure: Figure, at: int, place: int) -> Event:
@@ -184,12 +239,27 @@ class Entries:
         again = replace(figure, number=number)
         return ev.Writes(when, place, ((again,),), "works")
 
-    def _figure(self, at: int, member: str | None = None) -> Figure:
+    def _reuse(self, at: int, agents: int) -> list[Event]:
+        """One key for several events, in any order of their dates. Each reaches several agents."""
         r = self._r
-        board = r.choice((*self._boards, "counters")) if self._theme == "keyed" else ""
+        self._key += 1
+        member, key = r.choice(MEMBERS[:2]), f"k{self._key}"
+        events: list[Event] = []
+        for gaps in r.sample(range(4), r.randint(2, 4)):
+            number, at_ms = r.choice((1, 1, -1)) * 10**gaps, at - 60_000 - gaps * REUSE_GAP_MS
+            request = (Figure("clicks", member, number, at_ms=at_ms, key=key),)
+            events += [
+                ev.Writes(at + r.choice((0, 0, 30, 400)), place, (request,))
+                for place in r.sample(range(agents), r.randint(2, agents))
+            ]
+        return events
+
+    def _figure(self, at: int, member: str | None = None, board: str = "") -> Figure:
+        r = self._r
+        if self._theme == "keyed":
+            board = r.choice((*self._boards, "counters"))
         board = board or r.choice(sorted(self._boards))
-        names = (*MEMBERS, "eve") if self._theme in ("boards", "finals") else MEMBERS[:3]
-        member = member or r.choice(names)
+        member = member or r.choice(_NAMES.get(self._theme, MEMBERS[:3]))
         rule = "sum" if board == "counters" else self._boards[board][0].rule
         at_ms: int | None = at - r.choice((0, 0, 0, 1_000, 30_000))
         if self._theme == "windows":
@@ -203,7 +273,10 @@ class Entries:
             self._key += 1
             key = f"k{self._key}"
         elif r.random() < 0.3 and self._theme != "finals":
-            at_ms = None
+            # The oracle of corrections has no hybrid clock to order undated `latest` entries by.
+            at_ms = at_ms if (self._theme, rule) == ("corrections", "latest") else None
+        if self._theme in ("formats", "corrections"):
+            return Figure(board, member, self._number(board), at_ms=at_ms, key=key)
         if rule in ("distinct", "unique"):
             actor = r.choice(("u1", "u2", "u3", "u4", f"v{r.randrange(40)}", "eve"))
             present = rule == "unique" or r.random() < 0.6
@@ -212,6 +285,18 @@ class Entries:
         if r.random() < 0.05:
             number = 0
         return Figure(board, member, number, at_ms=at_ms, key=key)
+
+    def _number(self, board: str) -> int:
+        """An amount or score, in units of the board's last decimal place and column."""
+        r, definition = self._r, self._boards[board][0]
+        if definition.columns:
+            first, *others = column_weights(definition)
+            points = r.randint(0 if definition.rule == "sum" else 1, 3)
+            return points * first + sum(r.randint(-9, 9) * weight for weight in others)
+        if definition.rule in ADDED:
+            return r.choice((0, 1, 2, 3, 7, 29, 57, -1, -7, -29))
+        self._key += 1  # no two are equal, so that none is a retry
+        return r.randint(1, 60) * 1_000 + self._key
 
     def _is_kept(self, figure: Figure) -> bool:
         return figure.board in self._boards and self._boards[figure.board][0].results is not None
@@ -238,6 +323,35 @@ class Entries:
         )
 
     # --- who does what to whom -------------------------------------------------------------
+
+    def _adjust(self, at: int, place: int, agents: int) -> tuple[Event, list[Event]]:
+        """A correction or import, with retries, rivals and entries at about the same time."""
+        r = self._r
+        board, member = r.choice(sorted(self._boards)), r.choice((*_NAMES[self._theme], "bo"))
+        # One member is never corrected, because that would supersede all of its imports.
+        acts = ("import",) if member == "bo" else ("set", "set", "remove", "import")
+
+        def draw(when: int, where: int) -> ev.Adjust:
+            act = r.choice(acts)
+            at_ms = r.choice((None, when - r.choice((0, 300, 40_000))))
+            window = r.choice((None, None, "all"))
+            key = "" if at_ms is None else r.choice("abc")
+            number = self._number(board)
+            return ev.Adjust(when, where, act, board, member, number, window, at_ms, key)
+
+        event = draw(at, place)
+        later: list[Event] = []
+        for _ in range(r.randint(0, 3)):
+            when, where = at + r.choice((0, 5, 300, 30_000)), r.randrange(agents)
+            match r.choice(("retry", "rival", "entry", "entry")):
+                case "retry":
+                    number = event.number + (r.random() < 0.2)
+                    later.append(replace(event, at=when, place=where, number=number))
+                case "rival":
+                    later.append(draw(when, where))
+                case _:
+                    later.append(ev.Writes(when, where, ((self._figure(when, member, board),),)))
+        return event, later
 
     def _moderate(self, at: int, place: int) -> Event:
         r = self._r

@@ -26,6 +26,7 @@ class Figure:
     sent: that of an entry with a `key`, and of one near the bounds of a window.
 
     actor, present: on boards that count actors; the actor of the rest is nobody.
+    imported: it is sent as an imported result, in a request of its own.
     """
 
     board: str
@@ -38,6 +39,7 @@ class Figure:
     key: str | None = None
     actor: str | None = None
     present: bool = True
+    imported: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +239,26 @@ class Moderate:
 
 
 @dataclass(frozen=True, slots=True)
+class Adjust:
+    """A member's score is changed by something other than an entry.
+
+    act: "set", "remove" or "import".
+    window: a window's name; None selects a correction's default windows.
+    at_ms, key: the order of a correction; without `at_ms`, the agent chooses it.
+    """
+
+    at: int
+    place: int
+    act: str
+    board: str
+    member: str
+    number: int = 0
+    window: str | None = None
+    at_ms: int | None = None
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Contrary:
     """An actor is removed at one place, and added again at the other.
 
@@ -299,6 +321,7 @@ Event: TypeAlias = (
     | Damage
     | Keep
     | Moderate
+    | Adjust
     | Contrary
     | Certify
     | Override
@@ -309,6 +332,7 @@ Event: TypeAlias = (
 def _figure(figure: Figure) -> str:
     key = "" if figure.key is None else f" (key {figure.key})"
     at = "" if figure.at_ms is None else f" of {figure.at_ms - START_MS} ms"
+    at += ", imported" if figure.imported else ""
     actor = ""
     if figure.actor is not None:
         actor = f" {'by' if figure.present else 'no more by'} {figure.actor}"

@@ -6,8 +6,10 @@ in, what a record says, and which cells may be gone.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from fractions import Fraction
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -40,12 +42,8 @@ def score(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
     if definition.results:
         return _of_results(definition, slots)
     match definition.rule:
-        case "best":
-            best = slots.get(b"M")
-            return best and Score(-best[0] if definition.low else best[0], -best[1])
-        case "latest":
-            newest = slots.get(b"L")
-            return newest and Score(newest[1], newest[0] >> 16)
+        case "best" | "latest":
+            return _of_register(definition, slots)
         case "distinct":
             flags = [value for slot, value in slots.items() if slot[:1] == b"C"]
             return Score(sum(value[0] % 2 for value in flags), NEVER_MS) if flags else None
@@ -55,7 +53,8 @@ def score(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
         case "mean":
             return mean(definition, _of_counter(slots))
         case _:
-            return _of_counter(slots)
+            added = _of_counter(slots)
+            return None if added and not added.score and is_removed(slots) else added
 
 
 ADDED = ("sum", "mean")
@@ -77,16 +76,44 @@ def mean(definition: Definition, added: Score | None) -> Score | None:
     return Score((added.score - entries) // 2**24 * 1000 // entries, added.reached_ms)
 
 
+def _of_register(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
+    entry, adjusted = top_entry(definition, slots), adjustment(slots)
+    if adjusted is None or adjusted.action == REMOVED:
+        return entry
+    base = Score(adjusted.score, adjusted.reached_ms)
+    if entry is None or definition.rule == "latest":
+        return entry or base
+    sign = -1 if definition.low else 1
+    return max(entry, base, key=lambda each: (sign * each.score, -each.reached_ms))
+
+
+def top_entry(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
+    """The best or latest entry that no correction overrides."""
+    adjusted, latest = adjustment(slots), definition.rule == "latest"
+    value = slots.get(b"L" if latest else b"M")
+    if adjusted and adjusted.action != IMPORTED:
+        since = slots.get(b"N" + adjusted.at_ms.to_bytes(8, signed=True) + adjusted.key)
+        value = value if latest and value and value[0] >> 16 > adjusted.at_ms else since
+    if latest:
+        return value and Score(value[1], value[0] >> 16)
+    return value and Score(-value[0] if definition.low else value[0], -value[1])
+
+
 def _of_counter(slots: Mapping[bytes, Value]) -> Score | None:
     ups = [value for slot, value in slots.items() if slot[:1] == b"+"]
     downs = [value for slot, value in slots.items() if slot[:1] == b"-"]
     compensations = [value for slot, value in slots.items() if slot[:1] == b"V"]
-    if not ups and not downs and not compensations:
+    adjusted = adjustment(slots) if b"O" in slots else None
+    if not ups and not downs and not compensations and not adjusted:
         return None
     total = (
         sum(v[0] for v in ups) - sum(v[0] for v in downs) - sum(v[0] - v[1] for v in compensations)
     )
-    times = [v[1] for v in ups if v[0]] or [v[1] for v in (*ups, *downs)]
+    times = [v[1] for v in ups if v[0]]
+    if adjusted:
+        total += adjusted.offset
+        times += [] if adjusted.reached_ms == NEVER_MS else [adjusted.reached_ms]
+    times = times or [v[1] for v in (*ups, *downs)]
     return Score(total, max(times, default=NEVER_MS))
 
 
@@ -169,6 +196,68 @@ def estimated(registers: Mapping[int, int]) -> int:
     return estimate(sum(2**48 >> rho for rho in registers.values()) + zeros * 2**48, zeros)
 
 
+# --- corrections and imports ---------------------------------------------------------------
+
+IMPORTED, SET, REMOVED, RETURNED = range(4)
+
+
+class Adjustment(NamedTuple):
+    """The content of a member's correction or import cell."""
+
+    at_ms: int
+    key: bytes
+    accepted_ms: int
+    offset: int
+    score: int
+    reached_ms: int
+    action: int
+
+
+def adjustment(slots: Mapping[bytes, Value]) -> Adjustment | None:
+    """A member's correction or import, if it has one."""
+    value = slots.get(b"O") or slots.get(b"P")
+    if value is None:
+        return None
+    key, _, numbers = value[2].partition(b"\0")
+    inverted_ms, *rest = struct.unpack_from(">QqqqB", numbers)
+    return Adjustment(value[1], key, 2**63 - 1 - inverted_ms, *rest)
+
+
+def is_removed(slots: Mapping[bytes, Value]) -> bool:
+    """Whether a member's newest correction is a removal that may still hide it."""
+    adjusted = adjustment(slots)
+    return adjusted is not None and adjusted.action == REMOVED
+
+
+# --- decimals and columns ------------------------------------------------------------------
+
+
+def column_weights(definition: Definition) -> list[int]:
+    """What one unit of each column adds to a score. Each column's range must include 0."""
+    weights, weight = [], 1
+    for column in reversed(definition.columns or ()):
+        weights.append(-weight if column.order == "low" else weight)
+        units = round((column.max - column.min) * 10**column.decimals)
+        weight <<= units.bit_length() + (3 if definition.rule == "sum" else 0)
+    return weights[::-1]
+
+
+def shown(definition: Definition, number: int) -> float | dict[str, float]:
+    """An amount or score as clients write it. Column ranges must be symmetric around 0."""
+    if not definition.columns:
+        return _decimal(number, definition.decimals)
+    values = {}
+    for column, weight in zip(definition.columns, column_weights(definition), strict=True):
+        units = round(Fraction(number, weight))
+        number -= units * weight
+        values[column.name] = _decimal(units, column.decimals)
+    return values
+
+
+def _decimal(units: int, places: int | None) -> float:
+    return float(f"{units}e-{places}") if places else units
+
+
 # --- windows -------------------------------------------------------------------------------
 
 
@@ -201,8 +290,8 @@ def frames(definition: Definition, at_ms: int) -> list[Frame]:
             continue
         span_ms = _SPAN_MS[spec.name]
         start_ms = at_ms - at_ms % span_ms
-        shown = datetime.fromtimestamp(start_ms / 1000, UTC).isoformat()
-        name = f"{spec.name}:{shown[: 13 if spec.name == 'hour' else 10]}"
+        text = datetime.fromtimestamp(start_ms / 1000, UTC).isoformat()
+        name = f"{spec.name}:{text[: 13 if spec.name == 'hour' else 10]}"
         closes_ms = start_ms + span_ms + duration_ms(spec.grace or "10m")
         ends_ms = closes_ms + duration_ms(spec.keep or _KEEP[spec.name])
         windows.append(Frame(name, start_ms, closes_ms, ends_ms))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 import msgpack
 
@@ -12,11 +11,12 @@ from agent.boards.definition import Definition
 from agent.boards.rules.base import Note
 from agent.crdt.cell import Key, MemberKey, Value
 from agent.errors import Indefinite, Refused
-from agent.replica.operation import Answer, Written
+from agent.replica.operation import Answer, Imported, Written
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.batch import Batch
+from cluster.simulator.batch import Batch, Windows
+from cluster.simulator.corrections import Corrections
 from cluster.simulator.events import Figure, Writes
 from cluster.simulator.history import BEST, LATEST, History, show
 from cluster.simulator.keyed import Applied, KeyedEntries
@@ -28,8 +28,14 @@ class Requests:
     """Sends what a script's clients write, and enters into the history what was acknowledged."""
 
     def __init__(
-        self, history: History, seen: Counter[str], keyed: KeyedEntries, actors: Actors
+        self,
+        history: History,
+        seen: Counter[str],
+        keyed: KeyedEntries,
+        actors: Actors,
+        corrections: Corrections,
     ) -> None:
+        self._corrections = corrections
         self._history = history
         self._seen = seen
         self._keyed = keyed
@@ -51,20 +57,14 @@ class Requests:
         answers = agent.run(operations, now_ms)
         agent.disk.fails = "works"
         written = {row.key for row in agent.disk.own_rows[before:] if plain.is_record(row.key)}
-        outcome = _Outcome(self._history, self._seen, self._keyed, self._actors, batch)
+        outcome = _Outcome(
+            self._history, self._seen, self._keyed, self._actors, self._corrections, batch
+        )
         outcome.fresh = {key for key in written if key not in records}
         outcome.lost = event.disk == "fails"
         for figures, answer in zip(event.requests, answers, strict=True):
             outcome.answered(figures, answer)
         return outcome.problems + outcome.cell_problems()
-
-
-@dataclass(frozen=True, slots=True)
-class _Windows:
-    """The windows of a time on a board, by id, each with its space: open and closed ones."""
-
-    open: Mapping[str, bytes]
-    closed: Mapping[str, bytes]
 
 
 class _Outcome:
@@ -80,8 +80,10 @@ class _Outcome:
         seen: Counter[str],
         keyed: KeyedEntries,
         actors: Actors,
+        corrections: Corrections,
         batch: Batch,
     ) -> None:
+        self._corrections = corrections
         self._history = history
         self._seen = seen
         self._keyed = keyed
@@ -117,6 +119,12 @@ class _Outcome:
                     for place, figure in enumerate(group):
                         note = group_notes.get(place, NO_NOTE)
                         self._written(figure, group_scores[place], note)
+            case Imported(refused=[error]) if error.code in reasons:
+                self._seen["imported result rejected"] += 1
+            case Imported(refused=[]) if not reasons:
+                self._seen["result imported"] += answer.imported
+                self._seen["result imported again"] += answer.unchanged
+                self._stored(figures[0])
             case Indefinite():
                 self._seen["commit lost" if self.lost else "commit uncertain"] += 1
                 for figure in figures if not (reasons or self.lost) else ():
@@ -155,22 +163,8 @@ class _Outcome:
             reasons.add("window_closed")
         return reasons
 
-    def _windows(self, figure: Figure) -> _Windows:
-        board = self._batch.board(figure.board)
-        assert board is not None
-        assert board.definition is not None
-        prefixes = {counted.series.name: counted.prefix for counted in board.counted}
-        taking: dict[str, bytes] = {}
-        closed: dict[str, bytes] = {}
-        for frame in plain.frames(board.definition, self._batch.at_ms(figure)):
-            name = frame.id.partition(":")[0]
-            space = prefixes[name] + frame.id.encode()
-            if frame.start_ms < board.opens.get(name, -(2**62)):
-                continue
-            mine = plain.closed_by(self._cells, self._agent.name, space)
-            over = frame.closes_ms <= self._now_ms or mine or self._gone.collected(space)
-            (closed if over else taking)[frame.id] = space
-        return _Windows(taking, closed)
+    def _windows(self, figure: Figure) -> Windows:
+        return self._batch.windows(figure.board, self._batch.at_ms(figure), self._cells)
 
     def _facts(self, figure: Figure) -> list[tuple[plain.Fact, Key]]:
         board = self._batch.board(figure.board)
@@ -228,7 +222,12 @@ class _Outcome:
         )
         # Of a kept result a window may have none yet, and a mean needs enough entries.
         partly = definition.results or definition.rule == "mean"
-        if set(scores) != set(expected) and not (partly and set(scores) <= set(expected)):
+        removed = {
+            window
+            for window, space in expected.items()
+            if plain.is_removed(plain.slots_of(self._cells, space, member))
+        }
+        if not (set() if partly else set(expected) - removed) <= set(scores) <= set(expected):
             self.problems.append(
                 f"{figure} is answered for {sorted(scores)}, not {sorted(expected)}"
             )
@@ -237,8 +236,10 @@ class _Outcome:
         if set(note.late) != late:
             self.problems.append(f"{figure} is late in {note.late}, not in {sorted(late)}")
         self._seen["late entry"] += bool(late)
+        self._seen["entry with decimals"] += bool(definition.decimals)
+        self._seen["entry with columns"] += bool(definition.columns)
         for window, space in expected.items():
-            if window in scores or definition.rule == "mean":
+            if window in scores or window in removed or definition.rule == "mean":
                 self._scores[space, member] = (definition, scores.get(window))
 
     def _stored(self, figure: Figure, note: Note | None = None) -> bool:
@@ -257,7 +258,7 @@ class _Outcome:
             self._count(figure, definition, (space, member))
         return True
 
-    def _keyed_entry(self, figure: Figure, windows: _Windows, note: Note | None) -> bool:
+    def _keyed_entry(self, figure: Figure, windows: Windows, note: Note | None) -> bool:
         """An entry with a key: whether it wrote the record of it, or one was known."""
         records = self._facts(figure)
         fresh = [(record, key) for record, key in records if key in self.fresh]
@@ -281,7 +282,7 @@ class _Outcome:
     def _told(
         self,
         figure: Figure,
-        windows: _Windows,
+        windows: Windows,
         others: list[plain.Fact],
         record: plain.Fact,
         key: Key,
@@ -308,8 +309,9 @@ class _Outcome:
         if record is not None:
             applied = Applied(slot, after, number, record.inc, record.key, record.order, key)
         self._keyed.add(applied)
+        self._corrections.entered(owner, number, self._batch.at_ms(figure), self._cells)
 
-    def _result(self, figure: Figure, windows: _Windows, note: Note | None) -> bool:
+    def _result(self, figure: Figure, windows: Windows, note: Note | None) -> bool:
         """A kept result stands in all of its windows that are open.
 
         One that was taken back is not added to a window that came after that: no retraction is
@@ -336,6 +338,9 @@ class _Outcome:
         history, at_ms = self._history, self._batch.at_ms(figure)
         number = abs(figure.number) if definition.rule == "best" else figure.number
         data: bytes = b"" if figure.data is None else msgpack.packb(figure.data)
+        if definition.rule in ("best", "latest"):
+            dated = figure.ago_ms is not None or figure.at_ms is not None
+            self._corrections.entered(owner, number, at_ms, self._cells, dated=dated)
         match definition.rule:
             case "sum" | "mean":
                 self._add(figure, owner, None, None)

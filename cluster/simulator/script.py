@@ -231,7 +231,7 @@ class _Script:
         """An event of a theme whose agents do their housekeeping; None where it is as elsewhere."""
         r = self._r
         match kind:
-            case "entries" | "moderate" | "contrary":
+            case "entries" | "moderate" | "contrary" | "reuse" | "correct":
                 now, later = self._entries.draw(kind, at, place, self._settings.agents)
                 self._later += later
                 return [now]

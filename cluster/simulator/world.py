@@ -21,7 +21,9 @@ from agent.replica.operation import Operation
 from cluster.simulator import events as ev
 from cluster.simulator import invariants, keeping
 from cluster.simulator.actors import Actors
+from cluster.simulator.adjusting import adjust
 from cluster.simulator.agent import Answered, SimulatedAgent
+from cluster.simulator.corrections import Corrections
 from cluster.simulator.events import START_MS, Event, told
 from cluster.simulator.faults import Faults, MakeDisk
 from cluster.simulator.finals import Finals
@@ -71,7 +73,10 @@ class World:
         self._claims = [invariants.Claims() for _ in range(settings.agents + 4)]
         self.keyed = KeyedEntries(self.history, self.seen)
         self.actors = Actors(self.history)
-        self._requests = Requests(self.history, self.seen, self.keyed, self.actors)
+        self.corrections = Corrections(self.history, self.seen, self.keyed)
+        self._requests = Requests(
+            self.history, self.seen, self.keyed, self.actors, self.corrections
+        )
         self.newer = NewerAgent(self.history)
         self.sketches = Sketches(self.history, settings.omit)
         self.places = [
@@ -127,7 +132,10 @@ class World:
         if agent is None:
             return
         now_ms = self.clock(event.place)
-        self._do(agent, event, now_ms)
+        if isinstance(event, ev.Adjust):
+            self.problems += adjust(agent, event, now_ms, self.corrections, self.seen)
+        else:
+            self._do(agent, event, now_ms)
         self.changed(event.place)
         if agent.closed == "failed" and isinstance(event, ev.Writes):
             self.faults.play(ev.Start(event.at, event.place, "crash", event.chance))

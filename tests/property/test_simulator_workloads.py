@@ -1,0 +1,90 @@
+"""The seeds that CI runs include every kind of request, and the oracles detect wrong results."""
+
+from __future__ import annotations
+
+from collections import Counter
+from unittest import mock
+
+import pytest
+
+from agent.boards.rules.best_latest import Register
+from agent.boards.score_format import ScoreFormat
+from agent.crdt import compensation
+from agent.replica import corrections
+from cluster.simulator import simulate
+from cluster.simulator.themes import THEMES
+from tests.property.test_simulator import SEEDS
+
+OPERATIONS = {
+    "corrections": {
+        "set done",
+        "remove done",
+        "correction already known",
+        "corrected score checked",
+        "score imported",
+        "import superseded",
+        "imported score checked",
+    },
+    "formats": {
+        "entry with decimals",
+        "entry with columns",
+        "result outside the best",
+        "retraction with best_of",
+        "result imported",
+        "result imported again",
+    },
+    "reuse": {"reused key counted twice"},
+}
+
+
+def seeds_of(theme):
+    return range(THEMES.index(theme), SEEDS, len(THEMES))
+
+
+def assert_detected(theme, problem):
+    reports = (simulate(seed) for seed in seeds_of(theme))
+    assert any(problem in each for report in reports for each in report.problems)
+
+
+@pytest.mark.parametrize("theme", OPERATIONS)
+def test_ci_seeds_include_every_operation(theme):
+    seen = Counter()
+    for seed in seeds_of(theme):
+        seen.update(simulate(seed).faults)
+        if OPERATIONS[theme] <= seen.keys():
+            break
+    assert OPERATIONS[theme] - seen.keys() == set()
+
+
+def test_compensation_that_ignores_a_second_duplicate_is_detected():
+    with mock.patch.object(compensation, "union", return_value=None):
+        assert_detected("reuse", " has ")
+
+
+def test_correction_that_keeps_earlier_entries_is_detected():
+    with mock.patch.object(corrections, "_offset", return_value=0):
+        assert_detected("corrections", "is reported as")
+
+
+def test_entry_lost_after_a_correction_is_detected():
+    """Responses and cells agree here, so only the oracle of requests can notice."""
+    count = Register._count_adjusted
+
+    def as_retry(rule, counting, key, own, at_ms, **_):
+        return count(rule, counting, key, own, at_ms or 0, retry=True)
+
+    with mock.patch.object(Register, "_count_adjusted", as_retry):
+        assert_detected("corrections", ", not {")
+
+
+def test_swapped_columns_are_detected():
+    show = ScoreFormat.show
+
+    def swapped(score_format, stored):
+        score = show(score_format, stored)
+        if not score_format.columns:
+            return score
+        return dict(zip(score, reversed(score.values()), strict=True))
+
+    with mock.patch.object(ScoreFormat, "show", swapped):
+        assert_detected("formats", "shown as")
