@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import dataclass
+
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition
 from agent.boards.rules.base import Group, Note
+from agent.crdt.cell import Key, Value
 from agent.entry import Entry
 from agent.replica.entries import Write
+from agent.replica.imports import ImportResults
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import Figure
 
 NO_NOTE = Note()
+
+
+@dataclass(frozen=True, slots=True)
+class Windows:
+    """The open and the closed windows that contain a time: the space of each, by ID."""
+
+    open: Mapping[str, bytes]
+    closed: Mapping[str, bytes]
 
 
 class Batch:
@@ -42,7 +55,24 @@ class Batch:
         at_ms = self.now_ms - figure.ago_ms
         return at_ms - at_ms % figure.grid_ms
 
-    def operation(self, figures: tuple[Figure, ...]) -> Write:
+    def windows(self, name: str, at_ms: int, cells: Mapping[Key, Value]) -> Windows:
+        """A board's windows at a time, by the clock and the marks among `cells`."""
+        board, gone = self.board(name), plain.Gone(cells)
+        assert board is not None
+        prefixes = {counted.series.name: counted.prefix for counted in board.counted}
+        taking: dict[str, bytes] = {}
+        closed: dict[str, bytes] = {}
+        for frame in plain.frames(self.definition(name), at_ms):
+            series = frame.id.partition(":")[0]
+            space = prefixes[series] + frame.id.encode()
+            if frame.start_ms < board.opens.get(series, -(2**62)):
+                continue
+            mine = plain.closed_by(cells, self.agent.name, space)
+            over = frame.closes_ms <= self.now_ms or mine or gone.collected(space)
+            (closed if over else taking)[frame.id] = space
+        return Windows(taking, closed)
+
+    def operation(self, figures: tuple[Figure, ...]) -> Write | ImportResults:
         """A request, in the form that its boards' rules ask for."""
         groups: dict[str, Group] = {}
         for index, figure in enumerate(figures):
@@ -51,16 +81,20 @@ class Batch:
             assert isinstance(group.indexes, list)
             group.entries.append(self._entry(figure))
             group.indexes.append(index)
+        if figures[0].imported:
+            return ImportResults(groups[figures[0].board], dry_run=False)
         return Write(tuple(groups.values()))
 
     def _entry(self, figure: Figure) -> Entry:
         timed = figure.ago_ms is not None or figure.at_ms is not None
         at_ms = self.at_ms(figure) if timed else None
-        rule = self.definition(figure.board).rule if self.board(figure.board) else "sum"
+        known = self.board(figure.board) is not None
+        definition = self.definition(figure.board) if known else Definition(rule="sum")
+        rule = definition.rule
+        number = plain.shown(definition, abs(figure.number) if rule == "best" else figure.number)
         if rule in plain.ADDED:
-            return Entry(figure.member, add=figure.number, at=at_ms, key=figure.key)
+            return Entry(figure.member, add=number, at=at_ms, key=figure.key)
         if rule in ("distinct", "unique"):
             present = figure.present if rule == "distinct" else None
             return Entry(figure.member, actor=figure.actor, present=present, at=at_ms)
-        number = abs(figure.number) if rule == "best" else figure.number
         return Entry(figure.member, score=number, at=at_ms, data=figure.data, key=figure.key)

@@ -234,7 +234,7 @@ class Finals:
     def _certificate(self, place: Place, agent: SimulatedAgent, row: Row) -> list[str]:
         """A certificate was written: it is the same everywhere, and lacks nothing."""
         space, version = row.member, int.from_bytes(row.slot[1:5])
-        hash_, members, agents = msgpack.unpackb(row.body)
+        hash_, members, agents, *_ = msgpack.unpackb(row.body)
         known, content = self._of(space, version), (hash_, members)
         before = known.hashes.get(agent.name, content)
         self._forget(space, version, known)

@@ -5,16 +5,17 @@ compensations; here is the list of what was acknowledged, and what must therefor
 survives where its slot holds at least what it held after it. Of the entries of one key that survive
 in a space, the first by (hybrid time, incarnation) counts there, and for each of the others there
 is a compensation. (A record and its slots survive together: that is what V and O are for, and it is
-what is tested.)
+what is tested.) A key that is reused at a distant date names a separate event.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import combinations
 
-from agent.crdt.cell import Key, Row, Value
+from agent.crdt.cell import Key, MemberKey, Row, Value
 from cluster.simulator import plain
 from cluster.simulator.history import History, show
 
@@ -34,6 +35,11 @@ class Applied:
     key: bytes = b""
     order: tuple[int, int] = (0, 0)
     record: Key | None = None
+
+    @property
+    def event(self) -> Hashable:
+        """What an entry shares with its retries only: its key and the bucket of its date."""
+        return (self.key, self.record[0]) if self.record else (self.slot, self.after, self.amount)
 
 
 class KeyedEntries:
@@ -83,21 +89,38 @@ class KeyedEntries:
         return problems
 
     def _void_problem(self, name: str, row: Row) -> list[str]:
+        """A compensation must cancel some of its incarnation's duplicates, each of them once."""
         key, inc = row.slot[3:-8], int.from_bytes(row.slot[-8:])
-        there = [
-            applied
-            for slot, entries in self._applied.items()
-            if slot[:2] == row[:2]
-            for applied in entries
-            if applied.key == key
+        there = [applied for applied in self._of(row[:2]) if applied.key == key]
+        amounts = [
+            mine.amount
+            for mine in there
+            if mine.inc == inc
+            and any(other.event == mine.event and other.order < mine.order for other in there)
         ]
-        mine = [applied for applied in there if applied.inc == inc]
-        if not mine or min(applied.order for applied in there) >= mine[0].order:
+        if not amounts:
             return [f"{name}: {show(row.key)} is a void without a reason"]
-        amount = mine[0].amount
-        if row.value[:2] != (max(amount, 0), max(-amount, 0)):
-            return [f"{name}: {show(row.key)} takes out {row.value}, {amount} was added"]
+        self._seen["reused key counted twice"] += len(amounts) > 1
+        possible = {
+            (sum(max(amount, 0) for amount in some), sum(max(-amount, 0) for amount in some))
+            for size in range(len(amounts))
+            for some in combinations(amounts, size + 1)
+        }
+        if row.value[:2] not in possible:
+            return [f"{name}: {show(row.key)} takes out {row.value}, {amounts} were added"]
         return []
+
+    def _of(self, owner: MemberKey) -> list[Applied]:
+        return [a for slot, entries in self._applied.items() if slot[:2] == owner for a in entries]
+
+    def surviving(self, owner: MemberKey, cells: Mapping[Key, Value]) -> list[Applied]:
+        """A member's entries that these cells include, with duplicates, first accepted first."""
+        held = [a for a in self._of(owner) if a.after <= cells.get(a.slot, (-1, 0, b""))[0]]
+        return sorted(held, key=lambda applied: applied.order)
+
+    def counted(self, owner: MemberKey, cells: Mapping[Key, Value]) -> dict[Hashable, int]:
+        """The amount of each event that these cells include."""
+        return {a.event: a.amount for a in reversed(self.surviving(owner, cells))}
 
     # --- at the end ------------------------------------------------------------------------
 
@@ -107,35 +130,26 @@ class KeyedEntries:
         What only a lost disk held may come back after its key was forgotten: the alarm `late_facts`
         tells that its retries may count twice then.
         """
-        exact: dict[tuple[bytes, bytes], int] = {}
-        again: dict[tuple[bytes, bytes], set[int]] = {}  # what the others of a key may add
-        firsts: dict[tuple[bytes, bytes], dict[bytes, Applied]] = {}
-        for slot, entries in self._applied.items():
-            held = cells.get(slot, (-1, 0, b""))[0]
-            owner = slot[:2]
+        owners, problems = plain.by_owner(cells), []
+        for owner in dict.fromkeys(slot[:2] for slot in self._applied):
+            entries, expected = self.surviving(owner, cells), 0
+            events: set[Hashable] = set()
+            again = {0}  # what the duplicates may add
             for applied in entries:
-                if applied.after > held:
-                    continue
-                if not applied.key:
-                    exact[owner] = exact.get(owner, 0) + applied.amount
-                    continue
-                known = firsts.setdefault(owner, {})
-                stands = known.get(applied.key)
-                if stands is None or applied.order < stands.order:
-                    known[applied.key] = applied
-                if stands is not None and self._seen["late record"]:
-                    sums = again.setdefault(owner, {0})
-                    sums |= {applied.amount + each for each in sums}
-        for owner, by_key in firsts.items():
-            more = sum(applied.amount for applied in by_key.values())
-            exact[owner] = exact.get(owner, 0) + more
-        owners = plain.by_owner(cells)
-        problems = []
-        for owner, expected in exact.items():
-            counted = plain.total(owners.get(owner, {}))
-            if counted - expected not in again.get(owner, {0}):
+                if applied.event not in events:
+                    expected += applied.amount
+                elif self._seen["late record"]:
+                    again |= {applied.amount + each for each in again}
+                events.add(applied.event)
+            counted = plain.total(without_adjustments(owners.get(owner, {})))
+            if entries and counted - expected not in again:
                 window = plain.split(owner[0])[1]
                 problems.append(
                     f"{name}: {owner[1].decode()} in {window!r} has {counted}, not {expected}"
                 )
         return problems
+
+
+def without_adjustments(slots: Mapping[bytes, Value]) -> dict[bytes, Value]:
+    """The cells that a member's entries alone produced; corrections.py checks the rest."""
+    return {slot: value for slot, value in slots.items() if slot != b"O"}

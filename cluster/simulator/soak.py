@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 
 from cluster.processes import end_with_parent, log_warnings_only, safe_imports
 from cluster.simulator.report import Report, simulate
+from cluster.simulator.themes import THEMES
 
-SEEDS_A_TASK = 10  # one of each theme
+SEEDS_A_TASK = len(THEMES)
 SQLITE_EVERY = 11  # seeds; so each theme has its turn
 SHOWN_EVERY_S = 10.0
 

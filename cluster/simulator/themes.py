@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-KEPT_THEMES = frozenset({"keyed", "means", "windows", "boards", "finals"})
+KEPT_THEMES = frozenset(
+    {"keyed", "means", "windows", "boards", "finals", "reuse", "formats", "corrections"}
+)
 """Themes whose agents do their housekeeping, over hours and days."""
 LOSSES = frozenset({"wipe", "backup", "restore", "tail", "rollback", "join", "depart"})
 STEPS_MS: dict[str, tuple[int, ...]] = {
@@ -10,6 +12,9 @@ STEPS_MS: dict[str, tuple[int, ...]] = {
     "means": (1, 1, 5, 40, 300, 20_000, 120_000, 600_000),
     "windows": (1, 40, 1_000, 60_000, 600_000, 1_800_000, 3_600_000),
     "boards": (1, 1, 5, 40, 300, 5, 40, 300, 60_000, 600_000),
+    "reuse": (1, 1, 5, 40, 300, 1, 1, 5, 40, 300, 20_000, 600_000),
+    "formats": (1, 1, 5, 40, 300, 5, 40, 300, 60_000, 600_000),
+    "corrections": (1, 1, 5, 40, 300, 5, 40, 300, 20_000, 400_000),
 }
 STEPS_MS_ELSE = (1, 1, 5, 40, 300)
 THEMES = (
@@ -23,6 +28,9 @@ THEMES = (
     "means",
     "windows",
     "boards",
+    "corrections",
+    "formats",
+    "reuse",
 )
 """What a run is mostly about. Every theme has writes, exchanges, crashes and restarts."""
 
@@ -130,6 +138,9 @@ WEIGHTS: dict[str, dict[str, int]] = {
     },
 }
 WEIGHTS["means"] = WEIGHTS["keyed"] | {"moderate": 6}
-WRITES = {"keyed": 4, "means": 4, "finals": 1, "windows": 4, "boards": 4}  # else 34
+WEIGHTS["reuse"] = WEIGHTS["keyed"] | {"entries": 6, "reuse": 5}
+WEIGHTS["formats"] = WEIGHTS["keyed"] | {"entries": 50, "moderate": 10}
+WEIGHTS["corrections"] = WEIGHTS["keyed"] | {"correct": 30, "keep": 8, "moderate": 2}
+WRITES = dict.fromkeys(KEPT_THEMES, 4) | {"finals": 1}  # else 34
 CLOSING_MS = 4_000  # in a run of finals: by then most windows are closed
 WRITES_ELSE, EXCHANGES, EXCHANGES_KEPT = 34, 50, 80

@@ -159,7 +159,7 @@ def test_every_kind_of_fault_really_happens() -> None:
 
 def test_a_backup_of_commits_whose_numbers_were_used_again_is_not_restored() -> None:
     """The known hole of docs/internals/simulator.md: both disks are rolled back unnoticed."""
-    settings = settings_of(2817, 150)
+    settings = settings_of(2817, 150, theme="means")
     faults = [its for its in script_of(settings) if isinstance(its, ev.Start | ev.Backup)]
     world = play(settings, faults)
     assert not world.problems
