@@ -5,6 +5,7 @@ import json
 import pytest
 import pytest_asyncio
 
+from tests.integration.regions_rig import at
 from tests.integration.sharded_finals_rig import members, ranked, running_finals
 from tests.waiting import eventually
 
@@ -143,3 +144,27 @@ async def test_seed_that_never_responded_delays_the_final(finals):
     await finals.assert_absent("eu", "seeded", day)
     await finals.start("ap")
     await finals.assert_whole("eu", "seeded", day, ranked(SCORES))
+
+
+async def test_seed_that_runs_only_another_shard_does_not_delay_the_final(finals):
+    ring = finals.ring
+    ring.use_redis("us-2", ring["us"].redis_url)
+    partial = await ring.add("us-2", start=False)
+    ring.change("us-2", "agent", "region", "us")
+    ring.change("us-2", "agent", "run", "1")
+    ring.change("us-2", "ring", "machines", [ring["us"].url, partial.url])
+    await finals.board("partial")
+    await ring.start("us-2")
+    await ring.stop("eu")
+    ring.change("eu", "ring", "seeds", [ring["us"].advertise, partial.advertise])
+    await finals.start("eu")
+    await finals.play("eu", "partial", SCORES)
+    day, finals.days = finals.today, finals.days + 1
+    await finals.set_clock(
+        at(days=finals.days), *(name for name in finals.running if name != "us-2")
+    )
+    async with finals.session.post(
+        f"{partial.urls[-1]}/v1/clock", json={"now": at(days=finals.days)}
+    ) as response:
+        assert response.status == 200
+    await finals.assert_whole("eu", "partial", day, ranked(SCORES))
