@@ -12,6 +12,7 @@ import aiohttp
 
 from cluster.chaos.boards import BESTS, BOARDS, COLUMNS, COUNTERS, DECIMALS, LATEST, POINT, SUMS
 from cluster.chaos.ledger import Key, Ledger, Outcome
+from cluster.local_ring.ring import RingError
 
 REQUEST_S = 2.0  # then a write is in doubt
 THINK_S = (0.005, 0.03)
@@ -57,15 +58,21 @@ async def _no_retry(
 async def request(
     session: aiohttp.ClientSession, method: str, url: str, body: Any = None
 ) -> tuple[Outcome, Any]:
-    """Send a write once. Returns its outcome and the response, or None without one."""
+    """Send a write once. Returns its outcome and the response, or None without one.
+
+    Raises:
+        RingError: the request is malformed, so its workload would test nothing.
+    """
     try:
         async with session.request(method, url, json=body, middlewares=(_no_retry,)) as response:
             document = await response.json(content_type=None)
-            return outcome_of(response.status, document), document
     except aiohttp.ClientConnectorError:
         return Outcome.REFUSED, None  # nothing was sent
     except (aiohttp.ClientError, TimeoutError, ValueError):
         return Outcome.INDEFINITE, None
+    if isinstance(document, dict) and document.get("code") == "malformed":
+        raise RingError(f"{method} {url} is malformed: {document['detail']}")
+    return outcome_of(response.status, document), document
 
 
 class Client:

@@ -17,10 +17,12 @@ from cluster.chaos.ledger import Ledger, Outcome
 
 OPERATIONS = (3, 6)  # per history; the oracle's work is exponential in this
 THINK_S = (0.0, 0.15)  # about the replication delay, so that views vary
+SETTLE_S = 0.4  # enough for an entry to replicate while the ring is connected
 _CORRECTING = (Action.ENTRY, Action.ENTRY, Action.ENTRY, Action.IMPORT, Action.SET, Action.REMOVE)
 WORKLOADS = (
     *((board, _CORRECTING) for board in CORRECTED.values()),
     (CORRECTED["sum"], (Action.ENTRY, Action.ENTRY, Action.ENTRY, Action.IMPORT, Action.DISCOUNT)),
+    (CORRECTED["sum"], (Action.ENTRY, Action.DISCOUNT, Action.DISCOUNT, Action.SET, Action.SET)),
     (BEST_OF, (Action.ENTRY, Action.ENTRY, Action.IMPORT, Action.RETRACT)),
 )
 
@@ -59,9 +61,13 @@ class Operator:
         # Multiples of 100 keep set and imported scores apart from the amounts of entries.
         imported, *scores = chance.sample(range(100, 100_000, 100), count + 1)
         history.began_s = now()
-        for score in scores:
-            await asyncio.sleep(chance.uniform(*THINK_S))
-            operation = self._draw(history, chance.choice(actions), score, imported)
+        # In a race, one entry replicates first, and the other operations outrun replication.
+        race = chance.random() < 0.5
+        for index, score in enumerate(scores):
+            if not race or index == 1:
+                await asyncio.sleep(SETTLE_S if race else chance.uniform(*THINK_S))
+            action = Action.ENTRY if race and index == 0 else chance.choice(actions)
+            operation = self._draw(history, action, score, imported)
             method, path, body = self._request_of(history, operation)
             url = self._urls[operation.agent] + path
             outcome, document = await request(self._session, method, url, body)
@@ -102,7 +108,8 @@ class Operator:
                 kind = "results" if keeps_results else "scores"
                 return "POST", f"{base}/import/{kind}", {"entries": [entry | {"score": number}]}
             case Action.SET:
-                return "PUT", f"{base}/entries/{member}", {"score": number, "at": at_ms, "key": "k"}
+                score = {"score": number, "at": at_ms, "key": "k", "reason": "chaos"}
+                return "PUT", f"{base}/entries/{member}", score
             case Action.REMOVE:
                 return "DELETE", f"{base}/entries/{member}?at={at_ms}&key=k", None
             case Action.RETRACT:

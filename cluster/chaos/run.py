@@ -28,7 +28,7 @@ from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.ranks import RankServer
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
-from cluster.expected_windows import DAY_MS, windows_at
+from cluster.expected_windows import DAY_MS, EVER, windows_at
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 
@@ -390,7 +390,11 @@ async def _get(session: aiohttp.ClientSession, url: str) -> Any:
 
 def _expectation(values: Mapping[tuple[str, str], int], at_ms: int) -> Expectation:
     """Expect in every region the scores that one region shows."""
-    expected = Expectation(BOARDS)
+    scored = {board for board, _ in values}
+    # The checker reads an empty board in the window `all`, so it must have one.
+    expected = Expectation(
+        {name: spec for name, spec in BOARDS.items() if name in scored or spec.windows == EVER}
+    )
     for (board, member), score in values.items():
         expected.count(Entry(board, member, score, at_ms))
         if board == COUNTERS:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.chaos.faults import available
+from cluster.chaos.plan import Fault
 from cluster.chaos.run import Options, run
 
 SEED, SECONDS = 28, 20.0
@@ -25,3 +26,14 @@ async def test_nothing_acknowledged_is_lost_or_doubled_under_chaos() -> None:
     assert planned == set(available())
     assert set(report.struck) | set(report.idle) == planned
     assert len(report.struck) > len(planned) - 3
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.usefixtures("production_deadlines")
+async def test_finals_are_whole_while_shards_reconnect_one_at_a_time() -> None:
+    options = Options(1, 15.0, 3, (Fault.STAGGER,), clients=1, shards=2)
+    report = await run(options)
+    assert not report.findings, "\n".join([*report.findings, options.command])
+    assert report.right
+    assert report.struck[Fault.STAGGER] > 0
+    assert any(contest.served for contest in report.contests)

@@ -91,6 +91,7 @@ def history_of(board, text):
         (SUM, "eu entry 1 1, eu remove 0 1", {None}),
         (SUM, "eu import 100 -, us import 100 -, us entry 4 104", {104}),
         (SUM, "eu entry 1 1, us entry 2 2, us discount eu 1, eu discount eu 1", {2}),
+        (SUM, "eu entry 1 1, eu discount eu 1, us set 100 1", {100}),
         (SUM, "eu entry 1 1, eu discount eu 2", set()),
         (BEST, "eu set 100 -, us entry 300 300, eu entry 200 200", {200, 300}),
         (BEST, "eu set 100 -, us entry 300 300, eu set 200 100", {200}),
