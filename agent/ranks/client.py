@@ -218,6 +218,12 @@ class RankClient:
             self._silent = isinstance(error, TimeoutError)
             self.renewal.demand()
             raise
+        except RuntimeError as error:  # how uvloop reports a write to a connection that was reset
+            if "the handler is closed" not in str(error):
+                raise
+            self._silent = False
+            self.renewal.demand()
+            raise ConnectionResetError("the connection was reset") from error
         self._silent = False
         return result
 
