@@ -36,7 +36,8 @@ class RankedEntry(msgspec.Struct):
     """A member and its 1-based rank.
 
     `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
-    abbreviates the score for display (12K).
+    abbreviates the score for display (12K). `clamped` is present if the score is at the limit of
+    what Redis can store and the true score, which may lie beyond it, is unavailable.
     """
 
     rank: int
@@ -45,6 +46,7 @@ class RankedEntry(msgspec.Struct):
     reached_at: str | None
     data: Any = None
     rounded: str | UnsetType = UNSET
+    clamped: bool | UnsetType = UNSET
 
 
 class PageAnswer(WindowAnswer):

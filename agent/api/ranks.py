@@ -74,7 +74,8 @@ class MemberAnswer(WindowAnswer):
     has expired.
 
     `exact` is false if the rank or the underlying scores are estimates. On boards that count actors
-    or trends, `rounded` abbreviates the score for display (12K).
+    or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
+    entries, and makes `exact` false.
     """
 
     member: str
@@ -89,6 +90,7 @@ class MemberAnswer(WindowAnswer):
 
     rounded: str | UnsetType = UNSET
     previous: PreviousRank | UnsetType | None = UNSET
+    clamped: bool | UnsetType = UNSET
 
 
 @Route(
@@ -265,7 +267,7 @@ def _answer(
         max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=not placed.definition.rule_type.estimated,
+        exact=not placed.definition.rule_type.estimated and own.clamped is UNSET,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
@@ -273,6 +275,7 @@ def _answer(
         total=total,
         neighbors=others,
         rounded=own.rounded,
+        clamped=own.clamped,
     )
 
 
@@ -350,4 +353,5 @@ def _entry(ranked: Ranked, own: Standing | None, definition: Definition) -> Rank
     reached_at = None if reached_ms is None else rfc3339(reached_ms)
     short = rounded(score) if definition.rule_type.rounded else UNSET
     shown = definition.score_format.show(score)
-    return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short)
+    clamped = True if ranked.clamped and own is None else UNSET
+    return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short, clamped)

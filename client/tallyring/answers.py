@@ -75,7 +75,11 @@ class Imported:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RankedEntry:
-    """A member and its 1-based rank. `rounded` is a display form of the score on count boards."""
+    """A member and its 1-based rank. `rounded` is a display form of the score on count boards.
+
+    clamped: the score is at the limit of what Redis can store. The true score may lie beyond it,
+        and the order among such members may be wrong.
+    """
 
     rank: int
     member: str
@@ -83,6 +87,7 @@ class RankedEntry:
     reached_at: datetime | None = None
     data: Any = None
     rounded: str | None = None
+    clamped: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +111,10 @@ class Read:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rank(Read):
-    """A member's rank; `neighbors` are those just ahead and behind."""
+    """A member's rank; `neighbors` are those just ahead and behind.
+
+    clamped: as in RankedEntry. If it is set, `exact` is False.
+    """
 
     member: str
     rank: int
@@ -117,6 +125,7 @@ class Rank(Read):
     data: Any = None
     rounded: str | None = None
     neighbors: Sequence[RankedEntry] = ()
+    clamped: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,11 +43,13 @@ func requireOneShard(ctx context.Context, client *redis.Client) error {
 }
 
 // Line is one member of a board. ReachedMs is nil where the board keeps no time.
+// Clamped means that Score is at the limit of Redis; the true score may lie beyond.
 type Line struct {
 	Rank      int64  `json:"rank"`
 	Member    string `json:"member"`
 	Score     int64  `json:"score"`
 	ReachedMs *int64 `json:"reached_ms"`
+	Clamped   bool   `json:"clamped"`
 }
 
 // Page is a part of a window.
@@ -99,7 +101,8 @@ func scaleOf(meta map[string]string) (scale, error) {
 // line decodes a composite. It has at most 53 bits, so all of this is exact as float64.
 func (s scale) line(rank int64, member string, composite float64) Line {
 	score := math.Floor(composite / s.power) // floor, also below zero
-	found := Line{Rank: rank, Member: member, Score: int64(score)}
+	clamped := math.Abs(score) >= (1<<53)/s.power-1
+	found := Line{Rank: rank, Member: member, Score: int64(score), Clamped: clamped}
 	if s.timed {
 		tick := composite - score*s.power
 		if s.turned {

@@ -39,14 +39,18 @@ class Scale {
     this.turned = (meta.ties === "last") === this.low;
   }
 
-  /** The score, and when it was reached in ms since 1970 (null where the board keeps no time). */
+  /**
+   * The score, and when it was reached in Unix ms (null if the board keeps no time).
+   * `clamped` means that the score is at the limit of Redis; the true one may lie beyond.
+   */
   decode(composite) {
     // Not >> and &: those are of 32 bits. A composite has at most 53, so this is exact.
     const score = Math.floor(composite / this.power);
     const tie = composite - score * this.power;
-    if (!this.timed) return { score, reached_ms: null };
+    const clamped = Math.abs(score) >= 2 ** 53 / this.power - 1;
+    if (!this.timed) return { score, reached_ms: null, clamped };
     const tick = this.turned ? this.power - 1 - tie : tie;
-    return { score, reached_ms: this.epochMs + tick * this.tickMs };
+    return { score, reached_ms: this.epochMs + tick * this.tickMs, clamped };
   }
 }
 

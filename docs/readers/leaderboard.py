@@ -55,14 +55,19 @@ class Scale:
         # one anyway; else they are counted down from the greatest.
         self.turned = (meta["ties"] == "last") == self.low
 
-    def decode(self, composite: float) -> tuple[int, int | None]:
-        """(score, when it was reached in ms since 1970); None where the board keeps no time."""
+    def decode(self, composite: float) -> dict[str, Any]:
+        """The score, and when it was reached in Unix ms (None if the board keeps no time).
+
+        `clamped` means that the score is at the limit of Redis; the true one may lie beyond.
+        """
         whole = int(composite)
         score, tie = whole >> self.b, whole & ((1 << self.b) - 1)  # floor, also below zero
-        if not self.b:
-            return score, None
         tick = (1 << self.b) - 1 - tie if self.turned else tie
-        return score, self.epoch_ms + tick * self.tick_ms
+        return {
+            "score": score,
+            "reached_ms": self.epoch_ms + tick * self.tick_ms if self.b else None,
+            "clamped": abs(score) >= 2 ** (53 - self.b) - 1,
+        }
 
 
 def page(
@@ -108,8 +113,7 @@ def ranked(
         if not encoding.shared or (before is not None and composite != before):
             rank = position
         before = composite
-        score, reached_ms = encoding.decode(composite)
-        lines.append({"rank": rank, "member": member, "score": score, "reached_ms": reached_ms})
+        lines.append({"rank": rank, "member": member, **encoding.decode(composite)})
     return lines
 
 
@@ -141,13 +145,7 @@ def place(client: redis.Redis, board: str, window: str, member: str) -> dict[str
         if encoding.shared:
             position = below if encoding.low else above
         if not encoding.shared or int(composite) == mine:
-            score, reached_ms = encoding.decode(composite)
-            return {
-                "rank": position + 1,
-                "member": member,
-                "score": score,
-                "reached_ms": reached_ms,
-            }
+            return {"rank": position + 1, "member": member, **encoding.decode(composite)}
         mine = int(composite)
     raise NotFilled(f"{board} {window}: it changes faster than it is read")
 

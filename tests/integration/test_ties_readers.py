@@ -206,9 +206,14 @@ async def test_a_reader_says_what_the_board_shows(
     for board, rules in served.boards.items():
         lines = served.lines(board)
         want = [
-            {"rank": line.rank, "member": line.member, "score": line.score, "reached_ms": at_ms}
+            {
+                "rank": line.rank,
+                "member": line.member,
+                "score": line.score,
+                "reached_ms": line.tick_ms,
+                "clamped": abs(line.score) in (4_095, 2**53 - 1),  # these fill all their bits
+            }
             for line in lines
-            for at_ms in (line.tick_ms,)
         ]
         for offset, limit in ((0, 100), (2, 2), (3, 2), (100, 5)):
             found = await says(command, "page", board, "all", str(offset), str(limit))

@@ -11,6 +11,7 @@ from tallyring.answers import Value
 from tallyring.errors import Refused, TallyringError, refusal
 
 CODE_VERSION = "2"
+EXACT_BITS = 53  # of a Redis score
 # fmt: off
 TAGS = (
     "s0", "s1.44", "s2.146", "s3", "s4.207", "s5.261", "s6.30", "s7.17",
@@ -88,6 +89,7 @@ class Row(NamedTuple):
     tie: int
     member: str
     reached_ms: int | None
+    clamped: bool
 
 
 class Encoding:
@@ -98,6 +100,7 @@ class Encoding:
         # Sets can be merged only if these are equal.
         self.meaning = [meta[name] for name in ("generation", "shape", "order", "ties", "tick_ms")]
         self._tie_span = 1 << int(meta["b"])
+        self._score_limit = (1 << (EXACT_BITS - int(meta["b"]))) - 1
         self._epoch_ms, self._tick_ms = int(meta["epoch_ms"]), int(meta["tick_ms"])
         self._inverted = (meta["ties"] == "last") == self.low
         self._decimals = int(meta.get("decimals", 0))
@@ -106,11 +109,13 @@ class Encoding:
     def row(self, member: str, composite: str) -> Row:
         """Split a Redis score, which may have an exponent, into score and time."""
         score, tie = divmod(int(float(composite)), self._tie_span)
+        clamped = abs(score) >= self._score_limit
         if self._tie_span == 1:
-            return Row(score, 0, member, None)
+            return Row(score, 0, member, None, clamped)
         ticks = self._tie_span - 1 - tie if self._inverted else tie
         reached_ms = self._epoch_ms + ticks * self._tick_ms
-        return Row(score, -reached_ms if self._inverted else reached_ms, member, reached_ms)
+        order = -reached_ms if self._inverted else reached_ms
+        return Row(score, order, member, reached_ms, clamped)
 
     def value(self, score: int) -> Value:
         """Convert a stored score to its API form."""

@@ -40,8 +40,9 @@ class AsyncReader:
     """Reads ranks from a region's Redis, even while its agents are down: check `max_lag_ms`.
 
     Redis stores less than an agent. `data` and `Page.next` are always None, and `reached_at` is
-    rounded down to the tie resolution, or None with `shared` and `member` ties. Reads raise
-    Rebuilding if any shard's data is missing, and RankStoreDown if Redis fails.
+    rounded down to the tie resolution, or None with `shared` and `member` ties. A score at the
+    limit of what Redis can store is marked `clamped`. Reads raise Rebuilding if any shard's data is
+    missing, and RankStoreDown if Redis fails.
 
     Args:
         url: the agents' `redis.url`, for a single server, Sentinel or Cluster.
@@ -87,7 +88,8 @@ class AsyncReader:
             rank=own.rank,
             score=own.score,
             top_percent=float(f"{100 * own.rank / fields['total']:.4g}"),
-            exact=not index.estimated,
+            exact=not (index.estimated or own.clamped),
+            clamped=own.clamped,
             reached_at=own.reached_at,
             rounded=own.rounded,
             neighbors=entries,
@@ -170,6 +172,7 @@ class AsyncReader:
                 score=read.encoding.value(row.score),
                 reached_at=_datetime(row.reached_ms),
                 rounded=abbreviated(row.score) if index.rounded else None,
+                clamped=row.clamped,
             )
             for rank, row in ranking
             if read.encoding
