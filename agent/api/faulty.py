@@ -67,8 +67,8 @@ class DiscountRequest(msgspec.Struct, forbid_unknown_fields=True):
 class DiscountAnswer(msgspec.Struct):
     """The amount per window that was subtracted, or would be in a dry run.
 
-    `corrected` lists any windows that were skipped because the score was set or removed there,
-    which may already have subtracted the amount. If such a score is wrong, set it again.
+    `corrected` lists the windows in which a correction has already replaced some or all of the
+    amount. That part is not subtracted again.
     """
 
     discounted: dict[str, Score]

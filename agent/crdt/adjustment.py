@@ -6,6 +6,7 @@
 
     body = key | NUL | inverted acceptance time | offset | score | time reached | action | tail
     tail = the `data` of an import, or a correction's reason [| 0xFF | token name]
+           [| 0xFE | baseline]
 
 `sum` boards use O, which counts in the total; `best` and `latest` boards use P.
 
@@ -15,9 +16,12 @@ by key, and of two acceptances of one correction the earlier one wins.
 
 from __future__ import annotations
 
+from base64 import b85decode, b85encode
 from enum import IntEnum
 from struct import Struct
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
+
+import msgspec
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind, slot_of_one
@@ -33,10 +37,16 @@ OFFSET_MAX = 2**62
 OFFSETS_MARKER = ADJUSTMENT_SLOT + b"offsets"
 REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
 REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
+DISCOUNTS_MARKER = ADJUSTMENT_SLOT + b"discounts"
 MARKED: Value = (1, 0, b"")
 
 _BEFORE_AUTHOR = b"\xff"  # never part of UTF-8
+_BEFORE_BASELINE = b"\xfe"  # nor is this
 _NUMBERS = Struct(">QqqqB")
+
+Baseline: TypeAlias = tuple[tuple[int, int, int], ...]
+"""(incarnation, `+` slot, `-` slot) of each counter that a correction has seen."""
+_decode_baseline = msgspec.msgpack.Decoder(Baseline).decode
 IMPORT_DATA_BYTES_MAX = BODY_BYTES_MAX - 1 - _NUMBERS.size
 
 
@@ -61,6 +71,7 @@ class Adjustment(NamedTuple):
     key: contains no NUL.
     by: the name of the token that requested a correction; empty if it was not recorded.
     data: the packed `data` of an import, stored in place of a correction's reason.
+    baseline: the counters that `offset` cancels; None if they were not recorded.
     """
 
     action: Action
@@ -73,6 +84,7 @@ class Adjustment(NamedTuple):
     reason: str = ""
     by: str = ""
     data: bytes = b""
+    baseline: Baseline | None = None
 
     @property
     def is_correction(self) -> bool:
@@ -91,9 +103,13 @@ class Adjustment(NamedTuple):
 
     def pack(self) -> Value:
         """Encode it as a cell value."""
-        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason, by, data = self
+        action, at_ms, score, offset, reached_ms, key, accepted_ms, reason, by, data, baseline = (
+            self
+        )
         numbers = _NUMBERS.pack(INT64_MAX - accepted_ms, offset, score, reached_ms, action)
         tail = reason.encode() + (_BEFORE_AUTHOR + by.encode() if by else b"") + data
+        if baseline is not None:  # as ASCII, which version 0.2 can rewrite as part of the reason
+            tail += _BEFORE_BASELINE + b85encode(msgspec.msgpack.encode(baseline))
         return (int(self.is_correction), at_ms, key + b"\0" + numbers + tail)
 
 
@@ -107,9 +123,15 @@ def adjustment_in(value: Value | None) -> Adjustment | None:
     inverted_ms, offset, score, reached_ms, action = _NUMBERS.unpack_from(rest)
     if action >= len(_ACTIONS) or bool(action) != value[0]:
         return None
-    reason, by, data = "", "", rest[_NUMBERS.size :]
+    reason, by, data, baseline = "", "", rest[_NUMBERS.size :], None
     if action:
-        text, _, author = data.partition(_BEFORE_AUTHOR)
+        text, _, encoded = data.partition(_BEFORE_BASELINE)
+        try:
+            baseline = _decode_baseline(b85decode(encoded)) if encoded else None
+        except (ValueError, msgspec.MsgspecError):
+            return None
+        text, _, author = text.partition(_BEFORE_AUTHOR)
         reason, by, data = text.decode(errors="replace"), author.decode(errors="replace"), b""
     fields = (_ACTIONS[action], value[1], score, offset, reached_ms, key, INT64_MAX - inverted_ms)
-    return tuple.__new__(Adjustment, (*fields, reason, by, data))  # skips a Python call per import
+    # Skips a Python call per import.
+    return tuple.__new__(Adjustment, (*fields, reason, by, data, baseline))

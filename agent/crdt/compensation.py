@@ -2,7 +2,7 @@
 
     V key inc    (amount added, amount subtracted, body)
 
-    body = newest bucket: 4 bytes | [floor, [[bucket, amount, after], ...]]
+    body = newest bucket: 4 bytes | [floor, [[bucket, amount, after, [inc, amount, after]], ...]]
 
 A key can be reused in several record buckets and duplicated in each, and agents find these
 duplicates in any order. The body therefore lists them, and `union` combines two values. Every value
@@ -26,12 +26,24 @@ from agent.limits import BODY_BYTES_MAX, COUNTER_SLOT_MAX
 _BUCKETS = 2**32
 
 
+class Counted(NamedTuple):
+    """An entry that an incarnation counted, and its counter slot's value after it."""
+
+    inc: int
+    amount: int
+    after: int
+
+
 class Duplicate(NamedTuple):
-    """A cancelled entry: its record bucket, its amount, and its counter slot's value after it."""
+    """A cancelled entry: its record bucket, its amount, and its counter slot's value after it.
+
+    original: an earlier entry with the same key, which may itself be a duplicate.
+    """
 
     bucket: int
     amount: int
     after: int
+    original: Counted | None = None
 
 
 class Compensation(NamedTuple):
@@ -46,10 +58,10 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[int, list[Duplicate]]).decode
 
 
-def of_duplicate(bucket: int, amount: int, after: int) -> Value:
+def of_duplicate(bucket: int, amount: int, after: int, original: Counted | None = None) -> Value:
     """The value that cancels one duplicate."""
     bucket %= _BUCKETS  # a faulty agent's time may be negative
-    return _pack(Compensation(-1, (0, 0), [Duplicate(bucket, amount, after)]))
+    return _pack(Compensation(-1, (0, 0), [Duplicate(bucket, amount, after, original)]))
 
 
 def union(current: Value, other: Value) -> Value | None:
@@ -84,6 +96,9 @@ def _pack(compensation: Compensation) -> Value:
     floor, unlisted, duplicates = compensation
     newest = duplicates[-1].bucket if duplicates else floor
     while len(body := newest.to_bytes(4) + _encode((floor, duplicates))) > BODY_BYTES_MAX:
+        if any(each.original for each in duplicates):  # these matter less than the list itself
+            duplicates = [each._replace(original=None) for each in duplicates]
+            continue
         oldest, *duplicates = duplicates
         floor, unlisted = oldest.bucket, _sum(unlisted, [oldest])
     added, subtracted = _sum(unlisted, duplicates)

@@ -7,6 +7,7 @@ cells, and `total_of` is the definition that every way of keeping it has to agre
     cells                  score                               time reached
     + and - slots, compensations   sum of + minus sum of - minus compensations counter.py
     an adjustment          adds its offset to the counters     its own, if it is later
+    discounts              less their overlap: discount.py     none
     flags                  how many actors are present         none
     results                of those that stand: result.py      result.py
     registers              harmonic sum: hyperloglog.py        how many registers are empty
@@ -19,7 +20,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from agent.crdt import hyperloglog, result
+from agent.crdt import discount, hyperloglog, result
 from agent.crdt.adjustment import Action, adjustment_in
 from agent.crdt.cell import Value
 from agent.crdt.slot import TALLIED_KINDS, Kind
@@ -28,6 +29,7 @@ from agent.limits import INT64_MAX, INT64_MIN
 # Plain integers: this module is on the hot path.
 _UP, _DOWN, _VOID, _FLAG = int(Kind.UP), int(Kind.DOWN), int(Kind.COMPENSATION), int(Kind.FLAG)
 _HLL, _RESULT, _RETRACTION = int(Kind.HLL), int(Kind.RESULT), int(Kind.RETRACTION)
+_ADJUSTMENT = int(Kind.ADJUSTMENT)
 NEVER_MS = -(2**63)
 """The time reached of totals that have none."""
 REMOVED_FLAG = 2**40
@@ -126,6 +128,11 @@ def with_adjustment(
         timed = total_of(counters()) or _NOTHING
     rest = Total(total.score - gone.score, timed.reached_ms, timed.rose, total.slots - gone.slots)
     return combine(rest, added)
+
+
+def with_overlap(total: Total | None, amount: int) -> Total | None:
+    """The total after adding back an amount that discounts subtracted twice."""
+    return total._replace(score=total.score + amount) if total and amount else total
 
 
 def with_registers(total: Total | None, before: bytes, after: bytes, *, new: bool) -> Total:
@@ -227,6 +234,7 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
     total: Total | None = None
     results: list[tuple[bytes, Value]] = []
     segments: dict[bytes, list[Value]] = {}
+    cancelling: list[tuple[bytes, Value]] = []
     for slot, value in slots:
         kind = slot[0]
         if kind in (_RESULT, _RETRACTION):
@@ -235,12 +243,14 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
             segments.setdefault(slot[9:], []).append(value)
         elif kind in TALLIED_KINDS:
             total = combine(total, contribution(kind, value))
+            if kind in (_VOID, _ADJUSTMENT):
+                cancelling.append((slot, value))
     # A board's shape keeps the rules apart: a member has cells of one of the three.
     if results:
         return of_results(results)
     if segments:
         return _of_segments(segments.values())
-    return total
+    return with_overlap(total, discount.overlap(cancelling)) if cancelling else total
 
 
 def _of_segments(segments: Iterable[list[Value]]) -> Total:

@@ -11,8 +11,10 @@ from agent.boards.rules.adjusted import standing_set_by
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
 from agent.boards.windows.routing import Route
+from agent.crdt import discount
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
+    DISCOUNTS_MARKER,
     MARKED,
     OFFSET_MAX,
     OFFSETS_MARKER,
@@ -28,7 +30,8 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Score, check_in_path
 from agent.errors import Conflict, Malformed, MemberErased, OutOfRange
-from agent.replica.features import AUTHORS, CORRECTIONS
+from agent.limits import BODY_BYTES_MAX
+from agent.replica.features import AUTHORS, CORRECTIONS, DISCOUNTS
 from agent.replica.join import Join
 from agent.replica.operation import Corrected, Operation
 from agent.replica.state import State
@@ -76,7 +79,7 @@ class Correct(Operation):
             action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason, by
         )
         writes = [
-            (owner, correction._replace(offset=_offset(batch, board, owner, score)))
+            (owner, _with_offset(batch, board, owner, correction))
             for owner in owners.values()
             if _replaces(correction, _known(batch, board, owner))
         ]
@@ -162,15 +165,32 @@ def _replaces(correction: Adjustment, known: Adjustment | None) -> bool:
     return order > known_order
 
 
-def _offset(batch: WriteBatch, board: Board, owner: MemberKey, score: int) -> int:
-    """What takes the counters that this agent has seen to `score`."""
+def _with_offset(
+    batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
+) -> Adjustment:
+    """Add the offset that takes the counters seen here to the score, and record those counters.
+
+    The offset also cancels discounted entries, because a discount does not apply below a baseline.
+    """
     if board.scoring.register is not None:
-        return 0
-    total, known = batch.total(owner), _known(batch, board, owner)
-    offset = score - (total.score if total else 0) + (known.offset if known else 0)
+        return correction
+    total, known, join = batch.total(owner), _known(batch, board, owner), Join(batch)
+    offset = correction.score - (total.score if total else 0) + (known.offset if known else 0)
+    if batch.rows_of((*owner, discount.DISCOUNT_PREFIX)):
+        offset -= discount.net_effect(join.cancellations(owner))
     if abs(offset) > OFFSET_MAX:
         raise OutOfRange("out_of_range", "the current total is too large to correct", field="score")
-    return offset
+    correction = correction._replace(offset=offset)
+    if not resolves_discounts(batch.state, board):
+        return correction
+    recorded = correction._replace(baseline=join.counters_seen(owner))
+    # Version 0.2 rewrites each of the two separators as a three-byte replacement character.
+    return recorded if len(recorded.pack()[2]) + 4 <= BODY_BYTES_MAX else correction
+
+
+def resolves_discounts(state: State, board: Board) -> bool:
+    """Whether to write baselines, and discounts in the current format."""
+    return DISCOUNTS_MARKER in board.cells or not state.ring.agents_lacking(DISCOUNTS)
 
 
 def _later_best(
@@ -207,7 +227,10 @@ def adjustable_board(state: State, name: str) -> Board:
 
 
 def agents_ignoring_adjustments(state: State) -> list[str]:
-    """Older agents that joined, or were downgraded, after a score was corrected or imported."""
+    """Older agents that joined, or were downgraded, after a correction, import or discount."""
+    lacking = state.ring.agents_lacking(DISCOUNTS)
+    if lacking and any(DISCOUNTS_MARKER in board.cells for board in state.catalog):
+        return lacking  # includes those that lack corrections
     lacking = state.ring.agents_lacking(CORRECTIONS)
     if not lacking:
         return []
@@ -257,9 +280,14 @@ def mark_board(batch: WriteBatch, board: Board, *, removal: bool) -> None:
     """Write the markers that must precede an adjustment."""
     marker = OFFSETS_MARKER if board.scoring.register is None else REGISTERS_MARKER
     for slot in (marker, REMOVALS_MARKER) if removal else (marker,):
-        key = (BOARDS_SPACE, board.name.encode(), slot)
-        if slot not in board.cells and batch.value(key) is None:
-            batch.write(key, MARKED)
+        write_marker(batch, board, slot)
+
+
+def write_marker(batch: WriteBatch, board: Board, slot: bytes) -> None:
+    """Write a permanent marker among a board's definition cells, unless it exists."""
+    key = (BOARDS_SPACE, board.name.encode(), slot)
+    if slot not in board.cells and batch.value(key) is None:
+        batch.write(key, MARKED)
 
 
 def adjustment_slot(board: Board) -> bytes:

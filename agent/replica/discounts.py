@@ -1,17 +1,20 @@
-"""Discounts: subtract what a faulty agent has counted for a member."""
+"""Discounts: subtract what a faulty agent has counted for a member. See agent/crdt/discount.py."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
+from agent.crdt import discount
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, DISCOUNTS_MARKER, adjustment_in
 from agent.crdt.cell import Value
-from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, key_in, slot_of_key
+from agent.crdt.total import total_of
 from agent.errors import Malformed, MemberErased
+from agent.replica.corrections import resolves_discounts, write_marker
 from agent.replica.join import Join
 from agent.replica.operation import Discounted, Operation
 from agent.replica.write_batch import WriteBatch
+
+_NOTHING: Value = (0, 0, b"")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,51 +46,59 @@ class Discount(Operation):
             state.ring.agent(self.agent)
         if batch.erased(self.member):
             raise MemberErased
-        outcome = Discounted({}, [])
+        outcome, resolves = Discounted({}, []), resolves_discounts(state, board)
         for space in self.spaces:
             placed, owner = state.catalog.placed(space), (space, self.member)
             if placed is None or state.marks.collects(space):
                 continue
-            slots = join.counter_slots(owner)
-            slots += [(row.slot, row.value) for row in batch.rows_of((*owner, b"V"))]
-            cells, amount = _voids(slots, lambda inc: state.ring.agent_of.get(inc) == self.agent)
-            adjustment = adjustment_in(batch.value((*owner, ADJUSTMENT_SLOT)))
-            if cells and adjustment and adjustment.is_correction:
+            counters = {
+                inc: (up, down, b"")
+                for inc, up, down in join.counters_seen(owner)
+                if state.ring.agent_of.get(inc) == self.agent
+            }
+            cells = dict(join.cancellations(owner))
+            writes = _discounts(counters, cells) if resolves else _old_discounts(counters, cells)
+            amount = _amount(writes, cells)
+            correction = adjustment_in(cells.pop(ADJUSTMENT_SLOT, None))
+            if writes and not resolves and correction and correction.is_correction:
                 outcome.corrected.append(placed.window.id)
-            elif cells:
+                continue
+            if amount != _amount(writes, cells):
+                outcome.corrected.append(placed.window.id)
+            if amount:
                 outcome.amounts[placed.window.id] = amount
-                for slot, value in () if self.preview else cells:
-                    current = batch.row((*owner, slot))
-                    batch.write((*owner, slot), value)
-                    join.update_total(batch.rows[*owner, slot], current)
+            for slot, value in () if self.preview else writes.items():
+                if resolves:
+                    write_marker(batch, board, DISCOUNTS_MARKER)
+                current = batch.row((*owner, slot))
+                batch.write((*owner, slot), value)
+                join.update_total(batch.rows[*owner, slot], current)
         return outcome
 
 
-def _voids(
-    slots: Iterable[tuple[bytes, Value]], chosen: Callable[[int], bool]
-) -> tuple[list[tuple[bytes, Value]], int]:
-    """The compensations for what chosen incarnations have counted; what they take off the sum.
+def _discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[bytes, Value]:
+    """The discounts that must grow to cover these counters."""
+    writes = {}
+    for inc, value in counters.items():
+        slot = discount.discount_slot(inc)
+        if extended := discount.union(cells.get(slot, _NOTHING), value):
+            writes[slot] = extended
+    return writes
 
-    They stand under an empty key, which no entry has. What other compensations take out already, of
-    keys that were counted twice, is left out.
-    """
-    counted: dict[int, list[int]] = {}
-    standing: dict[int, Value] = {}
-    for slot, value in slots:
-        kind = slot[0]
-        if kind in COUNTER_KINDS and chosen(incarnation_of(slot)):
-            counted.setdefault(incarnation_of(slot), [0, 0])[kind == Kind.DOWN] += value[0]
-        elif kind == Kind.COMPENSATION and chosen(key_in(slot)[1]):
-            key, inc = key_in(slot)
-            if key:
-                counts = counted.setdefault(inc, [0, 0])
-                counts[0], counts[1] = counts[0] - value[0], counts[1] - value[1]
-            else:
-                standing[inc] = value
-    compensations, amount = [], 0
-    for inc, (up, down) in sorted(counted.items()):
-        old, new = standing.get(inc, (0, 0, b"")), (max(up, 0), max(down, 0), b"")
-        if new > old:
-            compensations.append((slot_of_key(Kind.COMPENSATION, b"", inc), new))
-            amount += (new[0] - new[1]) - (old[0] - old[1])
-    return compensations, amount
+
+def _old_discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[bytes, Value]:
+    """As `_discounts`, for a ring with older agents: known duplicates are deducted in advance."""
+    slots = {inc: discount.old_discount_slot(inc) for inc in counters}
+    excluded = {ADJUSTMENT_SLOT, *slots.values()}
+    duplicates = [cell for cell in cells.items() if cell[0] not in excluded]
+    amounts = discount.effects([*duplicates, *_discounts(counters, {}).items()])
+    values = {
+        slot: (max(amounts[inc][0], 0), max(amounts[inc][1], 0), b"") for inc, slot in slots.items()
+    }
+    return {slot: value for slot, value in values.items() if value > cells.get(slot, _NOTHING)}
+
+
+def _amount(writes: dict[bytes, Value], cells: dict[bytes, Value]) -> int:
+    """What these writes would subtract from the score."""
+    before, after = total_of(cells.items()), total_of((cells | writes).items())
+    return (before.score if before else 0) - (after.score if after else 0)

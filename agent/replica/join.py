@@ -6,6 +6,7 @@ key that was counted twice, and the windows that a retraction belongs to.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -16,8 +17,10 @@ from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
 from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
-from agent.crdt import compensation, hybrid_clock, hyperloglog, idempotency_record, result
+from agent.crdt import compensation, discount, hybrid_clock, hyperloglog, idempotency_record, result
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Baseline
 from agent.crdt.cell import Key, MemberKey, Row, Value, row_of
+from agent.crdt.compensation import Counted
 from agent.crdt.idempotency_record import Effect, space_of
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
@@ -37,6 +40,7 @@ from agent.crdt.total import (
     grown,
     more_cells,
     with_adjustment,
+    with_overlap,
     with_registers,
     with_result,
 )
@@ -47,6 +51,7 @@ from agent.replica.write_batch import WriteBatch
 
 _RETRACTION = bytes([Kind.RETRACTION])
 _UP, _DOWN = bytes([Kind.UP]), bytes([Kind.DOWN])
+_COMPENSATION = bytes([Kind.COMPENSATION])
 _RECORD = int(Kind.RECORD)
 _SKETCHES = frozenset({Kind.HLL, Kind.SKETCH})
 
@@ -164,19 +169,44 @@ class Join:
             self._results.pop(owner, None)
             batch.totals[owner] = read_results(batch, owner).total()
         elif kind == Kind.ADJUSTMENT:
-            batch.totals[owner] = with_adjustment(
-                total, old, row[3:6], lambda: self.counter_slots(owner)
-            )
+            batch.totals[owner] = with_adjustment(total, old, row[3:6], lambda: self._slots(owner))
         else:
             batch.totals[owner] = grown(total, kind, old, row[3:6])
+        if kind == Kind.COMPENSATION or (kind == Kind.ADJUSTMENT and row.major):  # not an import
+            batch.totals[owner] = with_overlap(batch.totals[owner], self._overlap_change(row, old))
 
-    def counter_slots(self, owner: MemberKey) -> list[tuple[bytes, Value]]:
+    def _overlap_change(self, row: Row, old: Value | None) -> int:
+        """How a compensation or a correction changed the overlap with the member's discounts."""
+        if not self.batch.rows_of((*row[:2], discount.DISCOUNT_PREFIX)):
+            return 0
+        is_duplicate = row.slot[0] == Kind.COMPENSATION and not discount.is_discount(row.slot)
+        cells = self.cancellations(row[:2], row.slot[:-8] if is_duplicate else _COMPENSATION)
+        others = [cell for cell in cells if cell[0] != row.slot]
+        before = others if old is None else [*others, (row.slot, old)]
+        return discount.overlap(cells) - discount.overlap(before)
+
+    def cancellations(self, owner: MemberKey, prefix: bytes = _COMPENSATION) -> list[discount.Cell]:
+        """A member's adjustment, its discounts, and its compensations with this slot prefix."""
+        batch = self.batch
+        rows = [batch.row((*owner, ADJUSTMENT_SLOT)), *batch.rows_of((*owner, prefix))]
+        rows += batch.rows_of((*owner, discount.DISCOUNT_PREFIX))
+        return [*{row.slot: row.value for row in rows if row is not None}.items()]
+
+    def _slots(self, owner: MemberKey) -> list[tuple[bytes, Value]]:
         """A member's counter slots, including this batch's changes."""
         batch = self.batch
         rows = [*batch.rows_of((*owner, _UP)), *batch.rows_of((*owner, _DOWN))]
         if owner in batch.totals:
             rows += [row for row in batch.rows.values() if row[:2] == owner]
         return [*{row.slot: row.value for row in rows if row.slot[0] in COUNTER_KINDS}.items()]
+
+    def counters_seen(self, owner: MemberKey) -> Baseline:
+        """A member's `+` and `-` values per incarnation."""
+        counters = defaultdict[int, list[int]](lambda: [0, 0])
+        for slot, value in self._slots(owner):
+            if len(slot) == 9:
+                counters[incarnation_of(slot)][slot[0] == Kind.DOWN] = value[0]
+        return tuple((inc, up, down) for inc, (up, down) in sorted(counters.items()) if up or down)
 
     def _with_best_result(self, row: Row, *, retracted: bool) -> Total | None:
         """The total with a new `best_of` result. The member's other results are read once."""
@@ -209,7 +239,7 @@ class Join:
             if kind == Kind.RETRACTION and current is None:
                 self._retract_siblings(row)
             elif kind == Kind.COMPENSATION and current is not None and any(row.slot[1:3]):
-                self._cancel(row.key, current.value)  # it may list other duplicates of the key
+                self._cancel(row.key, current.value)  # it may cover other entries
         elif kind == Kind.LATEST:
             self._advance_clock(row.major)
         elif kind == _RECORD:
@@ -294,19 +324,27 @@ class Join:
         key, inc = key_in(row.slot)
         redated = [other for other in batch.records([near]) if is_redated(record, other[1])]
         others = [other for other in batch.records([own]) + redated if other[0] != inc]
+        copies = sorted([*others, (inc, record)], key=lambda each: (each[1].hlc, each[0]))
         by_inc = dict([*others, (inc, record)])
         for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
             if batch.state.marks.collects(place):
                 continue
-            _, at_ms, _, generation, effects = by_inc[loser]
-            after = next(e.after for e in effects if space_of(space.board, generation, e) == place)
+            entries = [
+                Counted(writer, effect.amount, effect.after)
+                for writer, copy in copies
+                for effect in copy.effects
+                if space_of(space.board, copy.generation, effect) == place
+            ]
+            after = next(e.after for e in entries if (e.inc, e.amount) == (loser, amount))
+            bucket = by_inc[loser].at_ms // RECORD_BUCKET_MS
             cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
-            self._cancel(cell, compensation.of_duplicate(at_ms // RECORD_BUCKET_MS, amount, after))
+            self._cancel(cell, compensation.of_duplicate(bucket, amount, after, entries[0]))
 
-    def _cancel(self, cell: Key, duplicates: Value) -> None:
-        """Add duplicates to a compensation, unless it already covers them."""
+    def _cancel(self, cell: Key, entries: Value) -> None:
+        """Extend a compensation or a discount, unless it already covers these entries."""
         current = self.batch.row(cell)
-        value = duplicates if current is None else compensation.union(current.value, duplicates)
+        union = discount.union if discount.is_discount(cell[2]) else compensation.union
+        value = entries if current is None else union(current.value, entries)
         if value is not None:
             self.batch.write(cell, value)
             self.update_total(self.batch.rows[cell], current)

@@ -216,6 +216,8 @@ class WriteBatch:
         if slot[0] in _GROUPED:
             prefix = slot[:1] if slot[0] != _RECORD else slot[:-8]
             self.grouped.setdefault((space, member, prefix), {})[slot] = row
+            if slot[0] == Kind.COMPENSATION:  # these are also read by key
+                self.grouped.setdefault((space, member, slot[:-8]), {})[slot] = row
         elif space in (MARKS_SPACE, BANS_SPACE, ERASED_SPACE):
             self.own(space).note(row)  # what comes next in the batch looks at it
         elif slot[0] == ASIDE:

@@ -3,6 +3,7 @@
 It comes to what agent.crdt.total.total_of makes of all of them at once. What has to be remembered
 from one cell to the next is the sum so far, 64 registers for each segment of a sketch, and which
 results were taken back: their cells come after the results', so they are asked for at the first.
+Only a member with a discount needs more: its compensations, which may overlap the discount.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Set
 from typing import TypeAlias
 
+from agent.crdt import discount
+from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Value
 from agent.crdt.hyperloglog import EMPTY, registers
 from agent.crdt.slot import TALLIED_KINDS, Kind
@@ -18,6 +21,7 @@ from agent.crdt.total import (
     Total,
     combine,
     contribution,
+    with_overlap,
     with_registers,
 )
 
@@ -25,6 +29,7 @@ Retracted: TypeAlias = Callable[[bytes], Set[bytes]]
 """Which results of a member are taken back: their slots without the kind."""
 
 _RESULT, _RETRACTION, _HLL = int(Kind.RESULT), int(Kind.RETRACTION), int(Kind.HLL)
+_COMPENSATION = int(Kind.COMPENSATION)
 _SEGMENT_AT = 9  # where a slot names its segment
 
 
@@ -35,7 +40,17 @@ class Adding:
         retracted: asked once at the most, where the member has results.
     """
 
-    __slots__ = ("_ask", "_member", "_registers", "_results", "_retracted", "_segments", "_sum")
+    __slots__ = (
+        "_ask",
+        "_cancelling",
+        "_discounted",
+        "_member",
+        "_registers",
+        "_results",
+        "_retracted",
+        "_segments",
+        "_sum",
+    )
 
     def __init__(self, member: bytes, retracted: Retracted) -> None:
         self._member = member
@@ -45,9 +60,11 @@ class Adding:
         self._results: ResultTotal | None = None
         self._registers: Total | None = None
         self._segments: dict[bytes, bytes] = {}
+        self._cancelling: list[discount.Cell] = []
+        self._discounted = False
 
     def add(self, slot: bytes, value: Value) -> None:
-        """Add one cell, each once; one that is not tallied changes nothing."""
+        """Add one cell, each once and in slot order; one that is not tallied changes nothing."""
         kind = slot[0]
         if kind in (_RESULT, _RETRACTION):
             self._results = self._results or ResultTotal()
@@ -62,6 +79,12 @@ class Adding:
             self._registers = with_registers(self._registers, before, after, new=True)
         elif kind in TALLIED_KINDS:
             self._sum = combine(self._sum, contribution(kind, value))
+            if kind == _COMPENSATION:
+                self._discounted = self._discounted or discount.is_discount(slot)
+                if self._discounted or slot < discount.DISCOUNT_PREFIX:  # keys of up to one byte
+                    self._cancelling.append((slot, value))
+            elif slot == ADJUSTMENT_SLOT:
+                self._cancelling.append((slot, value))
 
     def _is_retracted(self, slot: bytes) -> bool:
         if self._retracted is None:
@@ -70,7 +93,9 @@ class Adding:
 
     def total(self) -> Total | None:
         """The total; None if no cell counts towards one."""
-        return self._results.total() if self._results else self._registers or self._sum
+        overlap = discount.overlap(self._cancelling) if self._discounted else 0
+        total = with_overlap(self._sum, overlap)
+        return self._results.total() if self._results else self._registers or total
 
 
 def add_up(

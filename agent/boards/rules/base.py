@@ -18,6 +18,7 @@ import msgspec
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
+from agent.crdt import discount
 from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.own_counter import (
@@ -499,7 +500,8 @@ class ScoringRule:
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
         """One member's cells in the buckets of a sliding window, as one window's."""
-        return [cell for bucket in buckets for cell in bucket if cell[0] != ADJUSTMENT_SLOT]
+        entries = ([cell for cell in bucket if cell[0] != ADJUSTMENT_SLOT] for bucket in buckets)
+        return [cell for bucket in entries for cell in discount.resolved(bucket)]
 
     # --- explaining a score ----------------------------------------------------------------
 

@@ -8,8 +8,9 @@ key is known.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import NoReturn, TypeAlias
 
 from agent.boards.rules.adjusted import adjustment_parts, restore_removed
@@ -31,7 +32,7 @@ from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, spaces_near
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
-from agent.crdt import counter, hybrid_clock, idempotency_record, result
+from agent.crdt import counter, discount, hybrid_clock, idempotency_record, result
 from agent.crdt.cell import Key, Row
 from agent.crdt.idempotency_record import EffectParts, IdempotencyRecord
 from agent.crdt.own_counter import (
@@ -148,7 +149,7 @@ class Sum(ScoringRule):
 
     def parts(self, rows: Iterable[Row]) -> list[Part]:
         """With columns, one net amount per incarnation: an entry's columns differ in sign."""
-        parts = super().parts(rows)
+        parts = super().parts(_with_resolved_discounts(rows))
         if not self.format.columns:
             return parts
         net: dict[int | None, Part] = {}
@@ -174,6 +175,15 @@ class Sum(ScoringRule):
         key, inc = key_and_incarnation(slot)
         word = "counted twice" if key else "discounted by an operator"  # no entry has an empty key
         return [Part(word, inc, minor - major, None, key or None)]
+
+
+def _with_resolved_discounts(rows: Iterable[Row]) -> Iterator[Row]:
+    """Rows in the order of their spaces, with each discount reduced to its effect."""
+    for _, group in groupby(rows, lambda row: row.space):
+        bucket = list(group)
+        cells = discount.resolved([(row.slot, row.value) for row in bucket])
+        for row, (slot, (major, minor, _)) in zip(bucket, cells, strict=True):
+            yield row._replace(slot=slot, major=major, minor=minor)
 
 
 _Window: TypeAlias = tuple[
