@@ -133,8 +133,8 @@ def _of_ring(services: Services) -> dict[AlarmName, str]:
         )
     if outdated := agents_ignoring_adjustments(services.queue.state):
         sentences["corrections_ignored"] = (
-            f"corrected and imported scores are ignored by {', '.join(outdated)}; upgrade each of"
-            " these agents, then run 'tallyring audit --repair' on it"
+            f"corrected, imported or discounted scores are wrong on {', '.join(outdated)}; upgrade"
+            " each of these agents, then run 'tallyring audit --repair' on it"
         )
     mismatches = [
         f"{name} ({', '.join(zones)})"

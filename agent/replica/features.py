@@ -14,6 +14,7 @@ COLUMNS = "columns"
 BEST_OF = "best_of"
 CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 AUTHORS = "authors"  # a correction records the name of its token
+DISCOUNTS = "discounts"  # discounts that overlap corrections and duplicates subtract once
 IMPORTED_DATA = "imported_data"  # an imported score carries `data`
 SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
 
@@ -26,6 +27,7 @@ FEATURES = frozenset(
         BEST_OF,
         CALENDARS,
         AUTHORS,
+        DISCOUNTS,
         IMPORTED_DATA,
         SHARD_FINALS,
     }

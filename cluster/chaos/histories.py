@@ -122,8 +122,8 @@ def _effect(board: str, index: int, operation: Operation, view: list[_Effect]) -
     elif operation.action in CORRECTIONS:
         effect = effect._replace(covers=frozenset(entry.position for entry in entries))
         expected = _score(board, view)
-    elif operation.action is Action.DISCOUNT and not corrections:
-        earlier = _discounted(view)
+    elif operation.action is Action.DISCOUNT:
+        earlier = _discounted(view) | (corrections[-1].covers if corrections else frozenset())
         chosen = [entry for entry in entries if entry.operation.agent == operation.target]
         effect = effect._replace(covers=frozenset(entry.position for entry in chosen))
         expected = sum(entry.operation.number for entry in chosen if entry.position not in earlier)

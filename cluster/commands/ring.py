@@ -347,7 +347,7 @@ def discount(api: Api, board: str, member: str, agent: str | None, dry_run: bool
     what = "would be subtracted from" if dry_run else "subtracted from"
     lines = [f"{to_text(amount, ',')} {what} {safe(window)}" for window, amount in taken.items()]
     lines += [
-        f"skipped {safe(window)}: its score was corrected; use 'tallyring board set-score'"
+        f"{safe(window)} was corrected: what the correction replaced is not subtracted again"
         for window in answer.get("corrected", ())
     ]
     api.show(answer, lambda: "\n".join(lines) or "there is nothing to subtract")

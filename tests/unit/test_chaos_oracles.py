@@ -93,6 +93,8 @@ def history_of(board, text):
         (SUM, "eu entry 1 1, us entry 2 2, us discount eu 1, eu discount eu 1", {2}),
         (SUM, "eu entry 1 1, eu discount eu 1, us set 100 1", {100}),
         (SUM, "eu entry 1 1, eu discount eu 2", set()),
+        (SUM, "eu entry 1 1, us set 100 1, eu discount eu 1", {100}),
+        (SUM, "eu entry 1 1, eu set 100 1, eu entry 4 104, eu discount eu 4", {100}),
         (BEST, "eu set 100 -, us entry 300 300, eu entry 200 200", {200, 300}),
         (BEST, "eu set 100 -, us entry 300 300, eu set 200 100", {200}),
         (LATEST, "eu entry 300 300, us import 500 -", {300}),
