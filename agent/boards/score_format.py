@@ -150,13 +150,13 @@ class ScoreFormat(
             stored = (stored << digit.bits) + digit.sign * units
         return stored
 
-    def check_increment(self, total: int, amount: int) -> None:
+    def check_increment(self, total: int, amount: int, window: str) -> None:
         """Reject (OutOfRange) an increment that moves a column out of range, or further out."""
         for (digit, old), (_, step) in zip(self._split(total), self._split(amount), strict=True):
             new = old + step
             if (step > 0 and new > digit.greatest) or (step < 0 and new < digit.least):
                 shown = from_units(new, digit.decimals)
-                _refuse_column(digit, "add", f"the total would be {shown}, outside")
+                _refuse_column(digit, "add", f"the total would be {shown}, outside", window)
 
     def column_out_of_range(self, stored: int) -> str | None:
         """The name of the first column that is outside its range, if any."""
@@ -292,7 +292,7 @@ def _digit_of(column: Column, guard_bits: int) -> Digit:
     return Digit(column.name, decimals, least, greatest, sign, bits, low - spare // 2)
 
 
-def _refuse_column(digit: Digit, field: str, text: str) -> NoReturn:
+def _refuse_column(digit: Digit, field: str, text: str, window: str = "") -> NoReturn:
     least, greatest = (from_units(each, digit.decimals) for each in (digit.least, digit.greatest))
-    text = f"{text} the range {least}..{greatest}"
+    text = f"{text} the range {least}..{greatest}" + (f", in window {window!r}" if window else "")
     raise OutOfRange("out_of_range", text, field=f"{field}.{digit.name}")

@@ -72,7 +72,7 @@ def check_entry(amount: int, settings: Settings) -> None:
         refuse_range("add", amount, amount * THOUSANDTHS, settings)
 
 
-def check_room(total: int) -> None:
+def check_room(total: int, window: str) -> None:
     """Check that a member can have one more entry in a window.
 
     Raises:
@@ -81,7 +81,7 @@ def check_room(total: int) -> None:
     if unpacked(total)[1] >= ENTRIES_MAX:
         raise OutOfRange(
             "out_of_range",
-            f"the member has {ENTRIES_MAX} entries in a window, the limit of rule 'mean'",
+            f"the member has {ENTRIES_MAX} entries in window {window!r}, the limit of rule 'mean'",
             field="add",
         )
 
@@ -119,7 +119,7 @@ class KeptMean(_Average, KeptSum):
     def check_total(self, number: int, total: Total | None, window: str) -> None:  # noqa: ARG002
         """Refuse one entry too many."""
         if total is not None:
-            check_room(total.score)
+            check_room(total.score, window)
 
 
 class Mean(_Average, Sum):
@@ -162,8 +162,8 @@ class MeanCounting(SumCounting):
             means = {window: mean_of(total, least) for window, total in totals.items()}
             scores[place] = {window: mean for window, mean in means.items() if mean is not None}
 
-    def _stored_amount(self, amount: int, scores: list[int]) -> int:
+    def _stored_amount(self, amount: int, scores: list[tuple[str, int]]) -> int:
         check_entry(amount, self._settings)
-        for score in scores:
-            check_room(score)
+        for window, score in scores:
+            check_room(score, window)
         return packed(amount)

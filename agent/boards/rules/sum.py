@@ -88,7 +88,7 @@ class KeptSum(KeptResults):
         least, greatest = self.settings.least, self.settings.greatest
         score = number if total is None else total.score + number
         if self.format.columns:
-            self.format.check_increment(score - number, number)
+            self.format.check_increment(score - number, number, window)
         elif (number > 0 and score > greatest) or (number < 0 and score < least):
             refuse_range("add", number, score, self.settings, window)
 
@@ -297,7 +297,8 @@ class SumCounting:
         """
         windows = self._windows if routes is self._routes else self._use(routes)
         if self._adjusts:
-            amount = self._stored_amount(amount, self._scores(member, routes))
+            totals = zip(routes, self._scores(member, routes), strict=True)
+            amount = self._stored_amount(amount, [(route.window, score) for route, score in totals])
         if amount < 0:
             return self._subtract(member, -amount, at_ms, effects)
         if not amount:
@@ -317,7 +318,7 @@ class SumCounting:
             if score > self._greatest:
                 refuse_range("add", amount, score, self._settings, window)
             if up > COUNTER_SLOT_MAX:
-                self._slot_is_full()
+                self._slot_is_full(window)
             updates.append((changed, (score, reached_ms, True, slots, up, up_ms, status)))
             if shown:
                 scores[window] = score if score > 0 else saturated(score - amount) + amount
@@ -345,7 +346,7 @@ class SumCounting:
             if score < self._least:  # concurrent regions may have left it above the range
                 refuse_range("add", -amount, score, self._settings, window)
             if down[0] > COUNTER_SLOT_MAX:
-                self._slot_is_full()
+                self._slot_is_full(window)
             if not rose and down[1] > reached_ms:
                 reached_ms = down[1]
             new = (score, reached_ms, rose, slots + (held is None), up, up_ms, status)
@@ -379,10 +380,10 @@ class SumCounting:
                 effects.append((shape, window, 0, value[0], value[1]))
         return scores
 
-    def _stored_amount(self, amount: int, scores: list[int]) -> int:
-        """Check an amount against the member's current scores; returns what the counters gain."""
-        for score in scores:
-            self._rule.format.check_increment(score, amount)
+    def _stored_amount(self, amount: int, scores: list[tuple[str, int]]) -> int:
+        """Check an amount against the member's score in each window; returns the counters' gain."""
+        for window, score in scores:
+            self._rule.format.check_increment(score, amount, window)
         return amount
 
     def _member(self, name: str) -> bytes:
@@ -409,12 +410,13 @@ class SumCounting:
             for _, _, _, _, changed, before in self._use(routes)
         ]
 
-    def _slot_is_full(self) -> NoReturn:
+    def _slot_is_full(self, window: str) -> NoReturn:
         entry_format = self._settings.entry_format
         limit = "its counter" if entry_format.columns else entry_format.show(self.slot_max)
         raise OutOfRange(
             "out_of_range",
-            f"the total added to the member through this agent would exceed {limit}",
+            f"the total added to the member through this agent would exceed {limit},"
+            f" in window {window!r}",
             field="add",
         )
 

@@ -94,8 +94,9 @@ class Trend(ScoringRule):
             routes = counting.routes(place, at_ms)
             # Planned in all windows before it is counted in any.
             plans = [
-                (route, sketch_of(route.space), sketch_of(route.space).plan(member, amount, at_ms))
+                (route, counted, counted.plan(member, amount, at_ms, route.window))
                 for route in routes.open
+                for counted in (sketch_of(route.space),)
             ]
             for _, tally, plan in plans:
                 tally.apply(plan)
@@ -244,7 +245,7 @@ class TrendCounting:
         self._members: dict[bytes, _Member] = {}
         self._last: dict[bytes, Plan] = {}
 
-    def plan(self, member: bytes, amount: int, at_ms: int) -> Plan:
+    def plan(self, member: bytes, amount: int, at_ms: int, window: str = "") -> Plan:
         """What adding `amount` (1 to 2**53 - 1) at a time would do.
 
         A time after the batch's own counts as that: no entry weighs more for being ahead.
@@ -271,10 +272,11 @@ class TrendCounting:
             for count, others in zip(counts, mine.others, strict=True)
         )
         estimate = decay.shown(fine, now_ms)
+        where = f", in window {window!r}" if window else ""
         if estimate > SCORE_MAX:
             raise OutOfRange(
                 "out_of_range",
-                f"{amount} would make the score {estimate}, beyond {SCORE_MAX} (2^53 - 1)",
+                f"{amount} would make the score {estimate}, beyond {SCORE_MAX} (2^53 - 1){where}",
                 field="add",
             )
         for block, count in zip(mine.blocks, counts, strict=True):
@@ -283,7 +285,7 @@ class TrendCounting:
                 raise OutOfRange(
                     "out_of_range",
                     f"{amount} would raise one block of this agent's sketch "
-                    f"beyond {BLOCK_SUM_MAX} (2^62 - 1)",
+                    f"beyond {BLOCK_SUM_MAX} (2^62 - 1){where}",
                     field="add",
                 )
         return Plan(member, own, landmark, estimate)
