@@ -62,7 +62,7 @@ def test_compensation_that_ignores_a_second_duplicate_is_detected():
 
 
 def test_correction_that_keeps_earlier_entries_is_detected():
-    with mock.patch.object(corrections, "_offset", return_value=0):
+    with mock.patch.object(corrections, "_with_offset", lambda *arguments: arguments[-1]):
         assert_detected("corrections", "is reported as")
 
 
