@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from agent.config import TlsSection
 from agent.errors import ConfigError, words_of
@@ -148,6 +149,7 @@ def _load(settings: TlsSection) -> Contexts:
     chain = []
     if settings.cert_file and settings.key_file:
         chain = read_certificates(settings.cert_file, "tls.cert_file")
+        _check_purposes(chain, settings)
         expiry_s["cert_file"] = min(each.not_valid_after_utc for each in chain).timestamp()
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         with _key_errors(settings):
@@ -163,6 +165,27 @@ def _load(settings: TlsSection) -> Contexts:
         expiry = max(ca.not_valid_after_utc for ca in issuers or authorities)
         expiry_s["ca_file"] = expiry.timestamp()
     return Contexts(client, server, expiry_s)
+
+
+def _check_purposes(chain: list[x509.Certificate], settings: TlsSection) -> None:
+    """Reject a chain that loads, but whose extended key usage would fail every handshake."""
+    required = {"serverAuth": ExtendedKeyUsageOID.SERVER_AUTH}
+    if settings.mutual:
+        required["clientAuth"] = ExtendedKeyUsageOID.CLIENT_AUTH
+    for certificate in chain:
+        try:
+            allowed = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        except x509.ExtensionNotFound:
+            continue  # valid for every purpose
+        except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+            continue  # OpenSSL accepts some extensions that this parser does not
+        if missing := [name for name, purpose in required.items() if purpose not in allowed]:
+            raise ConfigError(
+                "tls.cert_file",
+                f"a certificate in {settings.cert_file} lacks the extended key usage"
+                f" {' and '.join(missing)}",
+                hint=f"request a certificate with {' and '.join(required)}",
+            )
 
 
 def _reject_password() -> NoReturn:
