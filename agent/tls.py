@@ -124,7 +124,9 @@ def read_certificates(path: Path, field: str) -> list[x509.Certificate]:
 
 def client_context(authorities: list[x509.Certificate]) -> ssl.SSLContext:
     """A context that trusts only these CAs, or the system's if there are none."""
-    return ssl.create_default_context(cadata=_der(authorities) or None)
+    context = ssl.create_default_context(cadata=_der(authorities) or None)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+    return context
 
 
 def describe(error: BaseException) -> str:
@@ -158,6 +160,7 @@ def _load(settings: TlsSection) -> Contexts:
         if settings.mutual:
             # Optional in the handshake, because clients share the port with peers.
             server.verify_mode = ssl.CERT_OPTIONAL
+            server.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             server.load_verify_locations(cadata=_der(authorities))
     if authorities:
         # A bundle may contain retired CAs; the issuer of this agent's certificate matters.

@@ -24,11 +24,13 @@ def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
         # PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
         pem = Path(ca_file).expanduser().read_bytes().decode("ascii", "ignore").replace("\0", "")
         # Empty `cadata` would select the system's CAs.
-        return ssl.create_default_context(cadata=pem + "\n")
+        context = ssl.create_default_context(cadata=pem + "\n")
     except ssl.SSLError as error:
         raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
     except OSError as error:
         raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
+    return context
 
 
 def handshake_error(url: str, error: BaseException | None) -> Unreachable | None:

@@ -1,20 +1,25 @@
 """Certificates as other CAs issue them: with restricted purposes, or from an intermediate."""
 
+import asyncio
 import ssl
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from subprocess import PIPE
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
+from tallyring.tls import trusting
 
 from agent import tls
 from agent.errors import ConfigError
 from agent.tls import Tls
 from cluster.certificate_authority import KeyPair, create_authority, issue
+from tests.integration.test_client_typescript import NODE
 from tests.integration.test_tls import settings_of, write_pair
+from tests.unit.client_types import FOLDER
 
 
 def reissue(pair, issuer, purposes=None):
@@ -109,3 +114,48 @@ def test_an_intermediate_restricts_the_purposes(tmp_path):
     settings.cert_file.write_bytes(settings.cert_file.read_bytes() + intermediate.certificate_pem)
     with pytest.raises(ConfigError, match="clientAuth"):
         Tls(settings)
+
+
+@pytest.mark.parametrize("sends_intermediate", [False, True])
+def test_peers_trust_an_intermediate_without_its_root(tmp_path, sends_intermediate):
+    root = authority()
+    intermediate = reissue(authority(), root)
+    settings = mutual_settings(tmp_path, intermediate)
+    if sends_intermediate:
+        chain = settings.cert_file.read_bytes() + intermediate.certificate_pem
+        settings.cert_file.write_bytes(chain)
+    files = Tls(settings)
+    assert handshake(files.client(), files.server())["subject"] == ((("commonName", "eu"),),)
+
+    write_pair(tmp_path, "other", leaf(root))
+    other = Tls(settings_of(tmp_path, "other"))
+    for client, server in ((files, other), (other, files)):
+        with pytest.raises(ssl.SSLCertVerificationError):
+            handshake(client.client(), server.server())
+
+
+def test_python_client_trusts_an_intermediate_without_its_root(tmp_path):
+    settings = mutual_settings(tmp_path, reissue(authority(), authority()))
+    assert handshake(trusting(settings.ca_file), Tls(settings).server()) is None
+
+
+@pytest.mark.skipif(NODE is None, reason="node is not installed")
+async def test_typescript_client_trusts_an_intermediate_without_its_root(tmp_path):
+    settings = mutual_settings(tmp_path, reissue(authority(), authority()))
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+        writer.close()
+
+    script = """
+        import { withCaFile } from "tallyring-client/tls";
+        console.log((await withCaFile(process.argv[1])(process.argv[2], {})).status);
+    """
+    async with await asyncio.start_server(
+        respond, "127.0.0.1", 0, ssl=Tls(settings).server()
+    ) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        command = (NODE, "--input-type=module", "-e", script, settings.ca_file, url)
+        node = await asyncio.create_subprocess_exec(*command, cwd=FOLDER, stdout=PIPE)
+        assert (await node.communicate())[0] == b"204\n"

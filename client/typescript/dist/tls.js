@@ -14,7 +14,8 @@ export function withCaFile(caFile) {
     const ca = readFileSync(caFile, "latin1").replace(/[^\n -~]/g, "");
     if (!ca.includes("-----BEGIN CERTIFICATE-----"))
         throw new TypeError(`CA file ${caFile} contains no PEM certificate`);
-    const agent = new Agent({ ca, keepAlive: true });
+    // An intermediate needs no root. Node ignores the option before 20.18 and 22.9.
+    const agent = new Agent({ ca, allowPartialTrustChain: true, keepAlive: true });
     return async (url, init) => {
         if (new URL(url).protocol !== "https:")
             return fetch(url, init);
