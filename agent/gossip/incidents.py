@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Literal, TypeAlias
 
+from agent.replica.admission import COPY_SILENT_S
 from agent.replica.exchange import Boot, Sender
 from agent.store.token import STARTS_KEPT
 
@@ -57,6 +58,8 @@ AlarmName: TypeAlias = Literal[
 class Incidents:
     """Incidents, each with a sentence; dropped a day after it happened last.
 
+    `twin` recurs for as long as the copy runs, so it is dropped after COPY_SILENT_S.
+
     Args:
         now_s: a monotonic clock.
     """
@@ -74,10 +77,12 @@ class Incidents:
         self._noted[name, subject] = (self._now_s(), sentence)
 
     def recent(self) -> list[tuple[AlarmName, str]]:
-        """The incidents of the last day, as (name, sentence with its age)."""
+        """The incidents still reported, as (name, sentence with its age)."""
         now_s = self._now_s()
         self._noted = {
-            key: noted for key, noted in self._noted.items() if now_s - noted[0] < REPORTED_S
+            (name, subject): (at_s, sentence)
+            for (name, subject), (at_s, sentence) in self._noted.items()
+            if now_s - at_s < (COPY_SILENT_S if name == "twin" else REPORTED_S)
         }
         return [
             (name, f"{sentence} ({_age(now_s - at_s)} ago)")

@@ -19,7 +19,8 @@ from agent.replica.state import State
 
 CALLERS_MAX = 4096  # processes remembered; each has proven the secret
 NUMBERS_BEHIND_MAX = 1024  # how far calls of one process may pass each other on the way
-COPY_RETURNS = 3  # one may be a late message of a process that was followed by another
+COPY_RETURNS = 3  # fewer may be delayed requests of a dead process
+COPY_SILENT_S = 120.0  # a copy that is silent for this long has stopped; well above the backoff
 HEARD_LATELY_S = 5.0
 RESEED = (
     "reseed the agent with an empty data_dir and a new name; recover its unreplicated data with"
@@ -28,15 +29,24 @@ RESEED = (
 
 
 @dataclass(slots=True)
+class _Returns:
+    """How often a process has called again after `rival`, the nonce of another of its name."""
+
+    rival: int
+    last_s: float
+    count: int = 0
+
+
+@dataclass(slots=True)
 class _Process:
-    """A process that has called: its highest number, when it last did, how often it took over.
+    """A process that has called: its highest number, and when it last called.
 
     seen: which of the NUMBERS_BEHIND_MAX numbers up to the highest one were here, as bits.
     """
 
     number: int
     heard_s: float
-    returns: int = 0
+    returns: _Returns | None = None
     seen: int = 0
 
     def take(self, number: int) -> bool:
@@ -51,6 +61,14 @@ class _Process:
             return False
         self.seen |= 1 << behind
         return True
+
+    def returned(self, rival: int, now_s: float) -> None:
+        """Count a call that follows one of `rival`. Another rival or a pause restarts the count."""
+        returns = self.returns
+        if returns is None or returns.rival != rival or now_s - returns.last_s >= COPY_SILENT_S:
+            returns = self.returns = _Returns(rival, now_s)
+        returns.count += 1
+        returns.last_s = now_s
 
 
 class Callers:
@@ -91,17 +109,25 @@ class Callers:
                 raise ExchangeRefused("removed", detail, about=(sender.agent, sender.inc, ""))
             check_process(state, sender)
         key = (sender.agent, sender.boot.nonce)
+        known = key in self._processes
         process = self._processes.setdefault(key, _Process(-1, now_s))
         if not process.take(number):
             raise ExchangeRefused("replay", f"message {number} was already received")
         process.heard_s = now_s
-        if self._latest.get(sender.agent, sender.boot.nonce) != sender.boot.nonce:
-            process.returns += 1
+        latest = self._latest.get(sender.agent, sender.boot.nonce)
+        if known and latest != sender.boot.nonce:
+            process.returned(latest, now_s)
         self._latest[sender.agent] = sender.boot.nonce
 
     def alternates(self, sender: Sender) -> bool:
-        """Whether the sender and a copy of it call in turn: both are running."""
-        return self._processes[sender.agent, sender.boot.nonce].returns >= COPY_RETURNS
+        """Whether the sender's last call alternated with those of a copy: both are running."""
+        process = self._processes[sender.agent, sender.boot.nonce]
+        returns = process.returns
+        if returns is None or returns.count < COPY_RETURNS or returns.last_s < process.heard_s:
+            return False
+        rival = self._processes.get((sender.agent, returns.rival))
+        theirs = rival.returns if rival else None
+        return theirs is not None and theirs.count >= COPY_RETURNS
 
     def copies_heard(self, sender: Sender, now_s: float) -> set[int]:
         """The other processes of the sender's name, by nonce, that have called within seconds."""

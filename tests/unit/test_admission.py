@@ -79,6 +79,38 @@ def test_two_processes_of_one_name_that_call_in_turn_are_noticed() -> None:
     assert callers.alternates(two)
 
 
+def alarms(processes: str, interval_s: float) -> list[bool]:
+    """Whether each call reports a copy. A letter is a call by that process; "." is no call."""
+    callers, reported = Callers("http://us:7401"), []
+    for number, process in enumerate(processes):
+        if process != ".":
+            sender = Sender("eu", ord(process), 6, Boot(1, ord(process)))
+            callers.admit(STATE, sender, number, number * interval_s)
+            reported.append(callers.alternates(sender))
+    return reported
+
+
+@pytest.mark.parametrize(
+    ("processes", "interval_s"),
+    [
+        pytest.param("aabbabbabbbb", 3.0, id="two delayed requests"),
+        pytest.param("abababcbcbccc", 3.0, id="two after each of two restarts"),
+        pytest.param("a" + ("b" * 200 + "a") * 5 + "b", 1.0, id="minutes apart"),
+    ],
+)
+def test_delayed_requests_of_a_dead_process_are_not_a_copy(processes, interval_s) -> None:
+    assert not any(alarms(processes, interval_s))
+
+
+@pytest.mark.parametrize("turn", ["ab", "abc", "a" * 30 + "b", "ab" + "." * 30])
+def test_running_copies_are_reported_until_one_remains(turn) -> None:
+    running = turn * 8
+    reported = alarms(running + "a" * 200 + "bab", 1.0)
+    calls = len(running.replace(".", ""))
+    assert any(reported[calls - 2 : calls])
+    assert not any(reported[calls + 1 :])
+
+
 def test_a_copy_of_this_agent_is_refused_and_the_younger_one_gives_way() -> None:
     callers, state = Callers("http://us:7401"), STATE
     me = Sender(state.agent, state.inc, state.log, state.boot)

@@ -22,15 +22,29 @@ class Clock:
 def test_an_incident_is_reported_for_a_day_with_its_age() -> None:
     clock = Clock()
     incidents = Incidents(clock)
-    incidents.note("twin", "a broke", subject="a")
+    incidents.note("restarts", "a broke", subject="a")
     clock.now_s += 3 * 3600
-    incidents.note("twin", "b broke", subject="b")
-    assert incidents.recent() == [("twin", "a broke (3 h ago)"), ("twin", "b broke (0 min ago)")]
+    incidents.note("restarts", "b broke", subject="b")
+    assert incidents.recent() == [
+        ("restarts", "a broke (3 h ago)"),
+        ("restarts", "b broke (0 min ago)"),
+    ]
     clock.now_s += REPORTED_S - 3 * 3600
-    assert incidents.recent() == [("twin", "b broke (21 h ago)")]
-    incidents.note("twin", "b broke", subject="b")  # again: its day begins anew
+    assert incidents.recent() == [("restarts", "b broke (21 h ago)")]
+    incidents.note("restarts", "b broke", subject="b")  # again: its day begins anew
     clock.now_s += REPORTED_S - 1
     assert len(incidents.recent()) == 1
+
+
+def test_the_twin_alarm_clears_two_minutes_after_the_copy_was_last_heard() -> None:
+    clock = Clock()
+    incidents = Incidents(clock)
+    for _ in range(2):
+        incidents.note("twin", "two processes")
+        clock.now_s += 119
+        assert incidents.recent() == [("twin", "two processes (1 min ago)")]
+    clock.now_s += 1
+    assert incidents.recent() == []
 
 
 def test_what_a_commit_reports_is_counted_for_ever_and_reported_for_a_day() -> None:
