@@ -1,4 +1,8 @@
-"""The pytest plugin. Every pytest run loads it, so it imports the ring only on first use."""
+"""The former location of the pytest plugin, which is now `pytest_tallyring`.
+
+Editable installs of 0.2.0 load this module in every pytest run and cannot import the new one, so it
+defines the fixtures itself. It imports the ring only on first use.
+"""
 
 from __future__ import annotations
 
