@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "./errors.js";
 /** The subset of `fetch` that the client uses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

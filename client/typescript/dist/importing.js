@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";

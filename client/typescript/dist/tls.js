@@ -1,4 +1,4 @@
-// Made by `make typescript` from ab735da5a9c11513
+// Made by `make typescript` from a61fa0201e8d090f
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";
