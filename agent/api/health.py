@@ -102,6 +102,8 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
         sentences["ranks"] = (
             f"{who} cannot write to Redis{since}; entries are still accepted: {status.error}"
         )
+    elif error := services.ranks.sets.health.error:
+        sentences["ranks"] = f"{who} cannot read ranks; entries are still accepted: {error}"
     overload = services.overload
     if overload.gives_way(Reads.FRIENDS):
         sentences["overload"] = (

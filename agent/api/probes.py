@@ -212,7 +212,9 @@ def _rank_reasons(services: Services) -> list[str]:
     if projector.outage:
         return ["ranks: Redis is down or rejecting commands"]
     status = projector.status()
-    return [] if status.phase in (Phase.FOLLOWING, Phase.WAITING) else [f"ranks: {status.phase}"]
+    if status.phase not in (Phase.FOLLOWING, Phase.WAITING):
+        return [f"ranks: {status.phase}"]
+    return ["ranks: reads are failing"] if services.ranks.sets.health.error else []
 
 
 class TokenAnswer(msgspec.Struct):

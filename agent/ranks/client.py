@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 import time
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
@@ -20,7 +21,7 @@ from redis.asyncio import BlockingConnectionPool, Redis
 from redis.asyncio.connection import AbstractConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from redis.exceptions import NoScriptError, RedisError, ResponseError
+from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisError, ResponseError
 
 from agent.errors import words_of
 from agent.ranks.keys import TAGS, Keys
@@ -236,6 +237,8 @@ class RankClient:
 
 _CLUSTER = "this server is a cluster node; use redis+cluster:// in redis.url"
 _MOVING = "the cluster is migrating these keys; ranks resume when it finishes"
+# redis-py quotes the failed command of a pipeline, whose arguments can include member names.
+_PIPELINE_COMMAND = re.compile(r"Command # \d+ \(.*\) of pipeline caused error: ", re.DOTALL)
 # By redis-py's type of the error; by its first word where there is no type.
 _HINTS = {
     "OutOfMemoryError": (
@@ -256,9 +259,14 @@ _HINTS = {
 }
 
 
+def is_cross_slot(error: ResponseError) -> bool:
+    """Whether the server rejected a command because its keys are in different cluster slots."""
+    return isinstance(error, ClusterCrossSlotError) or "CROSSSLOT" in str(error)
+
+
 def explain(error: Exception) -> str:
     """One line for an operator: the error and what to do. The agent retries in any case."""
-    name, words = type(error).__name__, words_of(error)
+    name, words = type(error).__name__, _PIPELINE_COMMAND.sub("", words_of(error))
     return f"{name if words == name else f'{name}: {words}'} ({_hint(error)})"
 
 

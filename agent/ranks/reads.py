@@ -193,9 +193,8 @@ class Ranks:
         self, placed: BoardWindow, batch: Mapping[Query, Step], shards: Sequence[int], rows: int
     ) -> dict[Query, View]:
         steps = list(batch.values())
-        split = len(shards) > 1 and (self.sets.is_cluster or rows > ROWS_MAX)
-        reading = await self.sets.read(placed, steps, shards, split=split)
-        if split:
+        reading = await self.sets.read(placed, steps, shards, split=rows > ROWS_MAX)
+        if reading.is_split:
             reading = await self._read_other_shards(placed, steps, reading)
         return dict(
             zip(batch, map(partial(_view, reading), batch, steps, reading.results), strict=True)

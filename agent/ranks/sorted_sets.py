@@ -1,7 +1,7 @@
 """Runs ranks.lua on the shards of a window and checks that each shard's data may be served.
 
 A single server is read with one script call. A cluster needs one call per shard, sent as one
-pipeline per node.
+pipeline per node. So does a cluster node behind a plain URL, which a CROSSSLOT error reveals.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, reduce
+from functools import lru_cache, partial, reduce
 from typing import Any, NamedTuple, Protocol
 
 import msgpack
-from redis.exceptions import RedisError
+from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
 from agent.config import Config
 from agent.errors import Unavailable
-from agent.ranks.client import RankClient
+from agent.ranks.client import RankClient, is_cross_slot
 from agent.ranks.keys import (
     META_FIELDS,
     Keys,
@@ -31,6 +31,7 @@ from agent.ranks.keys import (
     least_as_of,
     watermark_in,
 )
+from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
 from agent.shards import name_of_shard
 from agent.store.readers import Readers
@@ -76,7 +77,10 @@ class ShardSet(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """The parts that each step returned, and the sets they came from. `lsn` is this shard's."""
+    """The parts that each step returned, and the sets they came from. `lsn` is this shard's.
+
+    is_split: each shard was read separately, so a member was located only in its own shard.
+    """
 
     results: list[list[Any]]
     sets: Mapping[int, ShardSet]
@@ -84,6 +88,7 @@ class Reading(NamedTuple):
     total: int
     lsn: int
     as_of: Mapping[str, int | None]
+    is_split: bool
 
     def composite(self, shard: int, stored: bytes) -> int:
         """Convert a Redis score, which may have an exponent, to the window's declared encoding."""
@@ -155,7 +160,8 @@ class SortedSets:
     ) -> None:
         ring, count = config.ring.name, config.ring.shards
         self.own, self.shards = config.served[0], range(count)
-        self.is_cluster = client.is_cluster
+        self.health = ReadHealth(lambda: projector.watermark is not None)
+        self._must_split = client.is_cluster
         self._keys = [Keys(shard) for shard in self.shards]
         self._rings = [name_of_shard(ring, each, count) for each in self.shards]
         self._rings[self.own] = ring
@@ -177,20 +183,24 @@ class SortedSets:
     ) -> Reading:
         """Run steps on some shards, including this one; with `split`, in one call per shard.
 
+        The read is also split if the server requires it; see `Reading.is_split`.
+
         Raises:
             Unavailable: `rank_store_down`, `rebuilding`, or `busy` if a shard's process is needed
                 and unreachable.
         """
+        fetch = partial(self._fetch_or_split, placed, steps, shards, split)
         for _ in range(TRIES_MAX):
             try:
-                heads, results = await self._fetch_current(placed, steps, shards, split)
+                heads, results, is_split = await self.health.watch(fetch)
             except (RedisError, OSError) as error:
                 raise _down() from error
             sets = await self._check(placed, heads)
             if sets is not None:
                 total = sum(each.size for each in sets.values())
                 as_of = reduce(least_as_of, (each.as_of for each in sets.values()))
-                return Reading(results, sets, placed.encoding, total, sets[self.own].lsn, as_of)
+                lsn = sets[self.own].lsn
+                return Reading(results, sets, placed.encoding, total, lsn, as_of, is_split)
         raise _rebuilding(f"{_name(placed)} is being rebuilt")
 
     def require_newest(self) -> None:
@@ -209,9 +219,13 @@ class SortedSets:
 
     async def require_write(self, shard: int, stamp: tuple[int, int]) -> bool:
         """Whether a shard's watermark covers a write. If so, nothing older is served again."""
-        try:
+
+        async def fetch() -> list[dict[bytes, bytes]]:
             ((client, _),) = await self._client.by_node([shard])
-            (fields,) = await client.hashes([self._keys[shard].watermark])
+            return await client.hashes([self._keys[shard].watermark])
+
+        try:
+            (fields,) = await self.health.watch(fetch)
         except (RedisError, OSError) as error:
             raise _down() from error
         watermark = watermark_in(fields)
@@ -223,6 +237,19 @@ class SortedSets:
     def _raise_floor(self, shard: int, progress: _Progress) -> None:
         if not progress.is_behind(self._floors.get(shard)):
             self._floors[shard] = progress
+
+    async def _fetch_or_split(
+        self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
+    ) -> tuple[dict[int, _Head], list[list[Any]], bool]:
+        """Fetch in one call where possible. The last value is whether the read was split."""
+        if len(shards) == 1 or not (split or self._must_split):
+            try:
+                return *await self._fetch_current(placed, steps, shards, split=False), False
+            except ResponseError as error:
+                if not is_cross_slot(error):
+                    raise
+                self._must_split = True
+        return *await self._fetch_current(placed, steps, shards, split=True), len(shards) > 1
 
     async def _fetch_current(
         self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
@@ -269,7 +296,7 @@ class SortedSets:
         shards: Sequence[int],
         split: bool,
     ) -> tuple[dict[int, _Head], list[list[Any]]]:
-        if len(shards) == 1 or not (split or self.is_cluster):
+        if not split:
             reply = await RANKS.call(client, *self._call(placed, steps, shards))
             heads, results = msgpack.unpackb(reply, raw=True)
             return dict(zip(shards, map(self._head, shards, heads), strict=True)), results
@@ -289,7 +316,7 @@ class SortedSets:
                 for index, part in zip(chosen[shard], parts, strict=True):
                     results[index] += part
 
-        if self.is_cluster:
+        if self._must_split:
             await asyncio.gather(*(fetch(*each) for each in await client.by_node(shards)))
         else:
             for shard in shards:  # not pipelined, so that Redis serves other clients in between
