@@ -1,4 +1,4 @@
-"""Sends corrections and imports to simulated agents and checks each response."""
+"""Sends corrections, imports and discounts to simulated agents and checks each response."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ from agent.crdt.cell import MemberKey
 from agent.entry import Entry
 from agent.errors import Refused
 from agent.replica.corrections import Correct
+from agent.replica.discounts import Discount
 from agent.replica.imports import ImportScores
-from agent.replica.operation import Corrected, Imported
+from agent.replica.operation import Corrected, Discounted, Imported
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.batch import Batch
@@ -29,7 +30,9 @@ def adjust(
     if batch.board(event.board) is None:
         return []
     request = _Request(batch, event, oracle, seen)
-    problem = request.import_score() if event.act == "import" else request.correct()
+    problem = {"import": request.import_score, "discount": request.discount}.get(
+        event.act, request.correct
+    )()
     return [f"{agent.name}: {event}: {problem}"] if problem else []
 
 
@@ -65,6 +68,31 @@ class _Request:
         order = Order(False, max(self._now_ms, known.at_ms + 1 if known else 0))
         self._oracle.adjusted(owner, self._definition, order, event.number, self._cells)
         self._seen["score imported"] += 1
+        return ""
+
+    def discount(self) -> str:
+        """Discount an agent in every stored window. Its response must match the change."""
+        event, ring, name = self._event, self._agent.state.ring, f"a{self._event.number}"
+        before = {
+            owner: slots
+            for owner, slots in plain.by_owner(self._cells).items()
+            if owner[1] == self._member and self._agent.state.catalog.placed(owner[0])
+        }
+        operation = Discount(event.board, self._member, name, tuple(space for space, _ in before))
+        response = self._agent.run([operation], self._now_ms)[0]
+        if isinstance(response, Refused) and name not in ring.agents:
+            return ""
+        if not isinstance(response, Discounted):
+            return f"the response is {response!r}"
+        incs = {inc for inc, agent in ring.agent_of.items() if agent == name}
+        cells = self._agent.disk.values()
+        for owner, slots in before.items():
+            window = plain.split(owner[0])[1]
+            change = plain.total(slots) - plain.total(plain.slots_of(cells, *owner))
+            if response.amounts.get(window, 0) != change:
+                return f"{response}, but {window} fell by {change}"
+            self._oracle.discounted(owner, incs, self._cells)
+        self._seen["discount done"] += bool(response.amounts)
         return ""
 
     def correct(self) -> str:

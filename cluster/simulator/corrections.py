@@ -1,4 +1,4 @@
-"""The oracle for corrections and imports: the score that a member's requests must produce.
+"""The oracle for corrections, imports and discounts: the score that requests must produce.
 
 It applies the table of concurrent updates in docs/guides/corrections.md to the acknowledged
 requests. Cells only tell it what an agent had received when it accepted one.
@@ -7,7 +7,7 @@ requests. Cells only tell it what an agent had received when it accepted one.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Mapping
+from collections.abc import Container, Hashable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -15,7 +15,7 @@ from agent.boards.definition import Definition
 from agent.crdt.cell import Key, MemberKey, Value
 from cluster.simulator import plain
 from cluster.simulator.history import History
-from cluster.simulator.keyed import KeyedEntries
+from cluster.simulator.keyed import Applied, KeyedEntries
 
 
 class Order(NamedTuple):
@@ -47,6 +47,10 @@ class _Entry(NamedTuple):
 class _Requests:
     bases: list[_Base] = field(default_factory=list)
     entries: list[_Entry] = field(default_factory=list)
+    discounted: list[Applied] = field(default_factory=list)
+
+
+_NO_BASE = _Base(Order(False, plain.NEVER_MS), 0, {})
 
 
 def known_correction(slots: Mapping[bytes, Value]) -> Order | None:
@@ -95,6 +99,13 @@ class Corrections:
         replaced = self._keyed.counted(owner, cells) if order.is_correction else {}
         self._requests[owner].bases.append(_Base(order, score, replaced))
 
+    def discounted(
+        self, owner: MemberKey, incs: Container[int], cells: Mapping[Key, Value]
+    ) -> None:
+        """Record a discount of the entries that these incarnations accepted."""
+        entries = self._keyed.surviving(owner, cells)
+        self._requests[owner].discounted += [e for e in entries if e.inc in incs and e.amount]
+
     def kept(self, owner: MemberKey, entry: plain.Score, order: Order) -> None:
         """Record that a delayed correction keeps a best score that is dated after it."""
         self._requests[owner].entries.append(_Entry(*entry, order))
@@ -109,28 +120,39 @@ class Corrections:
         }
         problems, gone = [], plain.Gone(cells)
         for owner, requests in self._requests.items():
-            if not requests.bases or owner in lost or gone.holds((*owner, b"O")):
+            if (
+                not (requests.bases or requests.discounted)
+                or owner in lost
+                or gone.holds((*owner, b"O"))
+            ):
                 continue
             definition = self._history.boards[owner[0]]
-            newest = max(base.order for base in requests.bases)
+            bases = requests.bases or [_NO_BASE]
+            newest = max(base.order for base in bases)
             expected = {
                 self._sum(owner, base, cells)
                 if definition.rule == "sum"
                 else self._register(definition, base, requests.entries)
-                for base in requests.bases
+                for base in bases
                 if base.order == newest  # of two in one millisecond, either may win
             }
             standing = self._history.score_of(*owner, cells)
-            self._seen[f"{'corrected' if newest.is_correction else 'imported'} score checked"] += 1
+            kinds = ["discounted"] if requests.discounted else []
+            if requests.bases:
+                kinds.append("corrected" if newest.is_correction else "imported")
+            self._seen[f"{' and '.join(kinds)} score checked"] += 1
             if (standing and standing.score) not in expected:
                 where = f"{owner[0][1 : 1 + owner[0][0]].decode()} {plain.split(owner[0])[1]}"
                 problems.append(f"{name}: {owner[1]!r} in {where} has {standing}, not {expected}")
         return problems
 
     def _sum(self, owner: MemberKey, base: _Base, cells: Mapping[Key, Value]) -> int | None:
-        """Replaced entries are stored as an amount, so even lost ones are subtracted."""
-        counted = self._keyed.counted(owner, cells)
-        total = (base.score or 0) + sum(counted.values()) - sum(base.replaced.values())
+        """Each replaced or discounted entry is subtracted once, even if the entry was lost."""
+        counted, entries = self._keyed.counted(owner, cells), self._keyed.surviving(owner, cells)
+        duplicates = set(entries) - set({e.event: e for e in reversed(entries)}.values())
+        discounted = [e for e in self._requests[owner].discounted if e not in duplicates]
+        subtracted = {**{e.event: e.amount for e in discounted}, **base.replaced}
+        total = (base.score or 0) + sum(counted.values()) - sum(subtracted.values())
         returned = any(entry.follows == base.order for entry in self._requests[owner].entries)
         return None if base.score is None and not total and not returned else total
 

@@ -191,6 +191,9 @@ class Entries:
             case "reuse":
                 first, *later = self._reuse(at, agents)
                 return first, later
+            case "correct" if self._r.random() < 0.3:
+                first, *later = self._discounts(at, agents)
+                return first, later
             case "correct":
                 return self._adjust(at, place, agents)
             case _:
@@ -343,15 +346,40 @@ class Entries:
         later: list[Event] = []
         for _ in range(r.randint(0, 3)):
             when, where = at + r.choice((0, 5, 300, 30_000)), r.randrange(agents)
-            match r.choice(("retry", "rival", "entry", "entry")):
+            match r.choice(("retry", "rival", "import", "entry", "entry")):
                 case "retry":
                     number = event.number + (r.random() < 0.2)
                     later.append(replace(event, at=when, place=where, number=number))
+                case "import":
+                    later.append(replace(draw(when, place), act="import"))
                 case "rival":
                     later.append(draw(when, where))
                 case _:
                     later.append(ev.Writes(when, where, ((self._figure(when, member, board),),)))
         return event, later
+
+    def _discounts(self, at: int, agents: int) -> list[Event]:
+        """A new member's entries, which partly replicate; then discounts among other requests."""
+        r = self._r
+        self._key += 1
+        board, member = r.choice(("clicks", "league")), f"m{self._key}"
+        places = [r.randrange(agents) for _ in range(r.randint(2, 4))]
+        events: list[Event] = []
+        for place in places:
+            figure = self._figure(at, member, board)
+            retried = figure.key is not None and r.random() < 0.5
+            receivers = (place, r.randrange(agents)) if retried else (place,)
+            events += [ev.Writes(at, where, ((figure,),)) for where in receivers]
+            peer = (place + r.randrange(1, agents)) % agents
+            events.append(ev.Exchange(at + 1, place, peer, (1,), (1,), 0, False))
+        for act in ("discount", *r.choices(("discount", "set", "remove", "import", "entry"), k=2)):
+            when, where = at + r.choice((10, 11, 400, 30_000)), r.randrange(agents)
+            if act == "entry":
+                events.append(ev.Writes(when, where, ((self._figure(when, member, board),),)))
+            else:
+                number = r.choice(places) if act == "discount" else self._number(board)
+                events.append(ev.Adjust(when, where, act, board, member, number))
+        return events
 
     def _moderate(self, at: int, place: int) -> Event:
         r = self._r

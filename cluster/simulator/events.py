@@ -242,7 +242,7 @@ class Moderate:
 class Adjust:
     """A member's score is changed by something other than an entry.
 
-    act: "set", "remove" or "import".
+    act: "set", "remove", "import" or "discount" (of the agent at place `number`).
     window: a window's name; None selects a correction's default windows.
     at_ms, key: the order of a correction; without `at_ms`, the agent chooses it.
     """

@@ -1,7 +1,8 @@
 """Plain-integer oracle: what every board must show.
 
-It shares no code with the product. It says what cells add up to, which windows of UTC a time falls
-in, what a record says, and which cells may be gone.
+It says what cells add up to, which windows of UTC a time falls in, what a record says, and which
+cells may be gone. From the product it takes only the HyperLogLog estimate and the overlap of
+discounts.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ import msgpack
 
 from agent.boards.definition import Definition
 from agent.crdt.cell import Key, Value
+from agent.crdt.discount import overlap
 from agent.crdt.hyperloglog import estimate
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 BUCKET_MS = 900_000
 NEVER_MS = -(2**63)
 REGISTERS = 2**14
+DISCOUNT = b"V\0\1\xff"  # a compensation with a reserved key
 BANS = b"\x05~bans"
 MARKS, ERASED = b"\x06~marks" + bytes(12), b"\x07~erased" + bytes(12)
 
@@ -109,6 +112,7 @@ def _of_counter(slots: Mapping[bytes, Value]) -> Score | None:
     total = (
         sum(v[0] for v in ups) - sum(v[0] for v in downs) - sum(v[0] - v[1] for v in compensations)
     )
+    total += overlap(list(slots.items()))  # the product's; corrections.py checks the outcome
     times = [v[1] for v in ups if v[0]]
     if adjusted:
         total += adjusted.offset

@@ -24,6 +24,9 @@ OPERATIONS = {
         "score imported",
         "import superseded",
         "imported score checked",
+        "discount done",
+        "discounted score checked",
+        "discounted and corrected score checked",
     },
     "formats": {
         "entry with decimals",
