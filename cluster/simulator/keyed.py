@@ -69,7 +69,7 @@ class KeyedEntries:
         problems = []
         for row in changed:
             kind = row.slot[:1]
-            if kind == b"V":
+            if kind == b"V" and not row.slot.startswith(plain.DISCOUNT):
                 problems += self._void_problem(name, row)
                 self._seen["key counted twice"] += 1
             elif kind in b"+-":
@@ -152,4 +152,6 @@ class KeyedEntries:
 
 def without_adjustments(slots: Mapping[bytes, Value]) -> dict[bytes, Value]:
     """The cells that a member's entries alone produced; corrections.py checks the rest."""
-    return {slot: value for slot, value in slots.items() if slot != b"O"}
+    return {
+        slot: value for slot, value in slots.items() if not slot.startswith((b"O", plain.DISCOUNT))
+    }
