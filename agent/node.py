@@ -47,8 +47,8 @@ from agent.projection.projector import Projector
 from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
+from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import MergedRanks
-from agent.region.seed_regions import identify_seeds
 from agent.region.shard_client import Shards
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
@@ -268,7 +268,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
                 *(projector.run(), rank_store.run(), services.live.run(), redis_scrubber.run()),
                 *(gossip.run(), snapshots.run(), cell_scrubber.run(), auditor.run()),
                 *(collector.run(), certifier.run(), _end_when_left(services, left)),
-                *(services.policy.run(), services.overload.run(), identify_seeds(services)),
+                *(services.policy.run(), services.overload.run(), share_regions(services)),
                 ranks.sets.health.run(),
                 *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
             ):

@@ -22,7 +22,7 @@ from agent.api.final_lookup import FinalName, find_named, not_certified
 from agent.api.services import Services
 from agent.boards.final_rows import hash_of_shards
 from agent.errors import NotFound
-from agent.finals.emptiness import unproven_agents
+from agent.finals.emptiness import EmptyQuery, unproven_agents
 from agent.finals.steps import gets_final
 from agent.region.shard_client import Failure, ShardCall
 from agent.replica import features
@@ -36,6 +36,7 @@ class ShardFinal(msgspec.Struct):
     certificates: by version. started: by version, the `versions` of its overrides.
     is_upgraded: whether all of its agents have the feature `shard_finals`.
     certified_ms: when the first agent certified it.
+    regions: the region of each active agent.
     problem: why there is no certificate.
     is_empty: whether the shard is proven to have no entries in the whole ring.
     """
@@ -46,6 +47,7 @@ class ShardFinal(msgspec.Struct):
     started: list[tuple[int, tuple[int, ...]]] = []
     is_upgraded: bool = False
     certified_ms: int | None = None
+    regions: dict[str, str] = {}
     pending: PendingFinal | None = None
     problem: Failure | None = None
     is_empty: bool = False
@@ -58,14 +60,6 @@ class ShardFinal(msgspec.Struct):
     def lists_shards(self, version: int) -> bool:
         """Whether an override of this version names the version of each shard."""
         return any(number == version and versions for number, versions in self.started)
-
-
-class EmptyQuery(NamedTuple):
-    """A window, with the time and the exclusions of another shard's certificate."""
-
-    space: bytes
-    certified_ms: int | None = None
-    without: tuple[str, ...] = ()
 
 
 class Whole(NamedTuple):
@@ -109,6 +103,7 @@ async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
         started=[(each.version, each.versions) for each in final.overrides.values()],
         is_upgraded=not state.ring.agents_lacking(features.SHARD_FINALS),
         certified_ms=min((ms for ms, _ in final.certificates.values()), default=None),
+        regions={agent.name: agent.region for agent in state.ring.active()},
         pending=pending_of(state, requested.space, final),
         problem=None if final.certificates else Failure.of(not_certified(services, requested)),
     )
@@ -120,13 +115,17 @@ async def _are_empty(services: Services, queries: list[EmptyQuery]) -> list[bool
 
 
 async def _is_empty(services: Services, query: EmptyQuery) -> bool:
-    space, certified_ms, without = query
-    if certified_ms is not None and services.clock is not None:
+    space, certified_ms, now_ms = query.space, query.certified_ms, services.now_ms()
+    manual_clock = services.clock is not None
+    if certified_ms is not None and manual_clock:
         # A manual clock's times cannot be compared with replication times.
-        certified_ms = services.certifier.first_read_ms.setdefault(space, services.now_ms())
+        certified_ms = services.certifier.first_read_ms.setdefault(space, now_ms)
+    if certified_ms is not None and certified_ms > now_ms:
+        certified_ms = None  # this machine's clock is behind, so the window may be open here
     # The state is taken first, so the snapshot has everything that its version vector covers.
     state, seeds = services.queue.state, services.peers.awaited_seeds()
-    if unproven_agents(space, state, seeds, certified_ms, without):
+    query = query._replace(certified_ms=certified_ms)
+    if unproven_agents(query, state, seeds, manual_clock=manual_clock):
         return False
     has_cells, final = await services.readers.read(
         lambda snapshot: (space in snapshot.spaces_of(space), final_in(snapshot, space))
@@ -176,7 +175,10 @@ def _empty_query(parts: Sequence[ShardFinal]) -> EmptyQuery | None:
         if part.certificates:
             first = min(part.certificates)
             without = () if part.lists_shards(first) else part.certificates[first].without
-            return EmptyQuery(part.space, part.certified_ms, tuple(without))
+            agents = part.certificates[first].agents
+            names = agents if isinstance(agents, list) else ()
+            certifiers = tuple(each for each in part.regions.items() if each[0] in names)
+            return EmptyQuery(part.space, part.certified_ms, certifiers, tuple(without))
     return next((EmptyQuery(part.space) for part in parts if part.space), None)
 
 
@@ -241,6 +243,6 @@ def whole_final(name: FinalName, parts: Sequence[ShardFinal], version: int | Non
         "not_certified",
         f"{name.window} is certified in only some shards; neither certified nor proven empty:"
         f" {', '.join(unknown)}",
-        hint="use `shard` to see what a shard is waiting for; a reset or retirement abandons"
-        " pending final standings",
+        hint="GET /v1/ring shows unreachable agents and seeds, and `shard` what a shard is waiting"
+        " for; a reset or retirement abandons pending final standings",
     )

@@ -17,6 +17,7 @@ class Seeds:
     reached: the seeds at which an agent of the ring has responded.
     own_urls: the URLs at which this agent has reached itself, possibly through a load balancer.
     regions: the region of each seed that another shard has identified.
+    agents_of_shards: for each other shard, the region of its active agents, by their URL here.
     """
 
     def __init__(self, config: Config) -> None:
@@ -25,6 +26,7 @@ class Seeds:
         self.urls = {seed.rstrip("/") for seed in config.ring.seeds} - self.own_urls
         self.reached: set[str] = set()
         self.regions: dict[str, str] = {}
+        self.agents_of_shards: dict[int, dict[str, str]] = {}
 
     @property
     def unreached(self) -> set[str]:
@@ -35,17 +37,22 @@ class Seeds:
         """Return the seeds that may be agents missing from `ring`; certification waits for them.
 
         A known agent's URL is not among them: certification already requires that agent, unless an
-        operator has excluded or removed it.
+        operator has excluded or removed it. A region that only other shards know counts too.
         """
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
+        known = {self._config.agent.region, *(agent.region for agent in ring.agents.values())}
+        unmet = {
+            url
+            for agents in self.agents_of_shards.values()
+            for url, region in agents.items()
+            if region not in known
+        }
         if not peer_urls:
-            return sorted(self.urls)
+            return sorted(self.urls | unmet)
         # A machine that runs only other shards never responds on this shard's port. Its region
         # then runs this shard on another machine.
-        known = {agent.region for agent in ring.agents.values()}
-        return sorted(
-            url for url in self.unreached - peer_urls if self.regions.get(url) not in known
-        )
+        seeds = {url for url in self.unreached - peer_urls if self.regions.get(url) not in known}
+        return sorted(seeds | unmet)
 
     async def reached_self(self, url: str) -> None:
         """Record that `url` led to this agent, and drop the seed if it cannot lead elsewhere."""

@@ -9,7 +9,6 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from agent.api.http.auth import read_tokens
 from agent.config import Config, GossipSection, parse
 from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
@@ -98,7 +97,7 @@ def _checked(document: dict[str, dict[str, Any]], file: Path) -> Config:
         read_secrets(made.ring.secret_file)
         tls_of(made.tls)
         if made.auth.tokens_file is not None:
-            read_tokens(made.auth.tokens_file)
+            _has_tokens(made.auth.tokens_file)
     if file.exists():
         raise CommandError(f"{file} already exists", "choose a different file with --config")
     folder = made.agent.data_dir
@@ -126,11 +125,18 @@ def _ask(made: Config, seed: str) -> Roster:
         raise CommandError(f"{seed}: {error}", hints.get(error.reason, "")) from None
 
 
+def _has_tokens(path: Path) -> bool:
+    """Whether a tokens file has any; ConfigError if it is invalid."""
+    from agent.api.http.auth import read_tokens
+
+    return bool(read_tokens(path))
+
+
 def _token_warnings(made: Config, seed: str) -> list[str]:
     """Warn if the new agent would not enforce the tokens that the ring's clients use."""
     if (path := made.auth.tokens_file) is not None:
         empty = f"{path} has no tokens, so the new agent would reject every client"
-        return [] if read_tokens(path) else [empty]
+        return [] if _has_tokens(path) else [empty]
     anonymous = Api(seed, None, False, made.gossip.request_timeout_s, tls_of(made.tls).client())
     try:
         anonymous.get("/v1/boards")

@@ -35,10 +35,10 @@ def wait_for(read, expected=True):
 class Agent:
     """An agent whose wall clock starts at `now`, whatever today's date is."""
 
-    def __init__(self, folder, name, now, tree=ROOT, seeds=()):
+    def __init__(self, folder, name, now, tree=ROOT, seeds=(), *, shards=1, clock="manual"):
         self.tree, self.data_dir, self.config = tree, folder / name, folder / f"{name}.toml"
         self.process = None
-        address = f"127.0.0.1:{free_port()}"
+        address = f"127.0.0.1:{free_port(count=shards)}"
         self.api = Api(f"http://{address}", None, as_json=True)
         shift_ms = round((datetime.fromisoformat(now).timestamp() - time.time()) * 1000)
         secret = folder / "ring.secret"
@@ -46,9 +46,10 @@ class Agent:
         secret.write_text("only-for-the-compatibility-tests\n")
         self.config.write_text(
             f'[agent]\nregion = "{name}"\nlisten = "{address}"\ndata_dir = "{name}"\n'
-            f'clock = "manual"\nclock_shift_ms = {shift_ms}\nlog_level = "warning"\n'
+            f'clock = "{clock}"\nclock_shift_ms = {shift_ms}\nlog_level = "warning"\n'
             f'[ring]\nname = "game"\nsecret_file = "ring.secret"\nseeds = {json.dumps(seeds)}\n'
-            "confirm_s = 0.5\n[keeping]\ninterval_s = 0.1\n"
+            + (f"shards = {shards}\n" if shards > 1 else "")  # unknown to the first release
+            + "confirm_s = 0.5\n[keeping]\ninterval_s = 0.1\n"
             "[gossip]\ninterval_s = 0.2\nbackoff_max_s = 1.0\n"
         )
 

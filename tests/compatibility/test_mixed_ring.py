@@ -105,3 +105,22 @@ def test_mixed_ring_converges_after_a_partition(released_tree, tmp_path):
             assert not final["conflict"]
             assert agent.scores("points") == agent.scores("points", CLOSED_DAY) == expected
             assert alarms(agent) == []
+
+
+def test_final_with_an_empty_shard_keeps_its_hash_while_the_clock_is_unconfirmed(
+    tmp_path, released_tree
+):
+    with Agent(tmp_path, "eu", MONDAY, released_tree, shards=2) as agent:
+        agent.start()
+        agent.set_clock(MONDAY)
+        agent.api.send("PUT", "/v1/boards/cup", BOARD)
+        agent.write("cup", {"member": "ann", "add": 5})
+        agent.set_clock(TUESDAY)
+        final = f"/v1/boards/cup/windows/{CLOSED_DAY}/final"
+        wait_for(lambda: agent.api.get(final)["total"], 1)
+        stored = agent.api.get(final)["certificate"]["hash"]
+        agent.stop()
+        upgraded = Agent(tmp_path, "eu", TUESDAY, shards=2, clock="system")
+    with upgraded as agent:
+        agent.start()
+        wait_for(lambda: agent.api.get(final)["certificate"]["hash"], stored)

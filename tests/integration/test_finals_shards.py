@@ -168,3 +168,62 @@ async def test_seed_that_runs_only_another_shard_does_not_delay_the_final(finals
     ) as response:
         assert response.status == 200
     await finals.assert_whole("eu", "partial", day, ranked(SCORES))
+
+
+async def test_shard_that_has_not_met_a_region_waits_for_it():
+    async with running_finals(("eu",), 2) as finals:
+        boards = ("empty-here", "played-here")
+        for board in boards:
+            await finals.board(board)
+        us = await finals.ring.add("us", start=False)
+        finals.cut_first_shard()
+        await finals.start("us")
+        windows = [{"name": "day", "keep": "2d"}, {"name": "all"}]
+        for board in boards:
+            definition = {"rule": "sum", "ties": "member", "windows": windows}
+            await finals.send("us", "PUT", f"/v1/boards/{board}", definition)
+            await finals.play("us", board, SCORES)
+        local = {members(0, 5)[-1]: 99}
+        await finals.play("eu", "played-here", local)
+
+        async def is_awaited():
+            _, problem = await finals.get("eu", "played-here", day, query="shard=0")
+            return us.advertise in problem.get("detail", "")
+
+        async def has_second_shard():
+            status, page = await finals.ask("eu", "GET", "/v1/boards/played-here/entries")
+            return status == 200 and page["total"] == 5
+
+        await eventually(has_second_shard, poll_s=0.1)
+        day = await finals.next_day()
+        await eventually(is_awaited, poll_s=0.1)
+        for board in boards:
+            await finals.final("eu", board, day, "shard=1")
+            await finals.assert_absent("eu", board, day)
+        finals.ring.heal()
+        await finals.assert_whole("eu", "empty-here", day, ranked(SCORES))
+        await finals.assert_whole("eu", "played-here", day, ranked(SCORES | local))
+
+
+async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
+    async with running_finals(("eu",), 2) as finals:
+        await finals.board("cup")
+        await finals.board("witness")  # final once shard 0 of eu has acknowledged the day alone
+        us = await finals.ring.add("us", start=False)
+        proxies = (*finals.ring["eu"].proxies, *us.proxies)
+        for proxy in proxies:
+            proxy.cut()
+        await finals.start("us")
+        windows = [{"name": "day", "keep": "2d"}, {"name": "all"}]
+        definition = {"rule": "sum", "ties": "member", "windows": windows}
+        await finals.send("us", "PUT", "/v1/boards/cup", definition)
+        await finals.play("us", "cup", SCORES)
+        await finals.play("eu", "witness", SECOND)
+        day = await finals.next_day()
+        await finals.final("eu", "witness", day)
+        for agent in (finals.ring["eu"], us):
+            agent.proxies[1].heal()
+        await finals.final("eu", "cup", day, "shard=1")
+        await finals.assert_absent("eu", "cup", day)
+        finals.ring.heal()
+        await finals.assert_whole("eu", "cup", day, ranked(SCORES))

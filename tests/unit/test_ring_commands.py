@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from agent.boards.erasures import Erasures
 from agent.crdt.cell import Row
 from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
@@ -173,7 +174,8 @@ def test_hints_of_the_api_are_in_the_command_line_s_words() -> None:
 
 def test_a_write_is_called_in_the_log_as_everywhere() -> None:
     row = Row(b"\x01b", b"m", b"+", 5, 6, b"", 0x17DEB90F, 3)
-    assert log_fields(Pair(row.key, row, None))["here"] == "(5, 6, b'') of write 17deb90f-3"
+    fields = log_fields(Pair(row.key, row, None), Erasures())
+    assert fields["here"] == "(5, 6, b'') of write 17deb90f-3"
 
 
 def test_seeds_that_are_right_without_a_rule_are_said_not_to_need_it() -> None:
