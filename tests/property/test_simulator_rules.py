@@ -14,6 +14,7 @@ from functools import cache
 import pytest
 
 from agent.boards.definition import Definition
+from agent.boards.windows.spec import WindowSpec
 from agent.replica.exchange import ChunkLimits
 from cluster.simulator import events as ev
 from cluster.simulator import simulate
@@ -23,7 +24,6 @@ from cluster.simulator.rules import RULES
 from cluster.simulator.script import settings_of
 
 FOUND_WITHIN = 500
-RARELY = {"6": 1_000}  # without it little goes wrong since a close mark names its incarnation
 UNCAUGHT = ("3", "4", "5")  # no seed of finals needs them: docs/internals/simulator.md says why
 
 # rule: (theme, the first seed that fails without it)
@@ -53,16 +53,15 @@ CAUGHT: dict[str, tuple[str, int]] = {
     "G": ("finals", 12),
     "K": ("finals", 2),
     "2": ("finals", 1),
-    "6": ("finals", 611),
     "N": ("identity", 9),
     "Z": ("identity", 24),
 }
 
 
 def test_every_rule_has_a_seed() -> None:
-    assert CAUGHT.keys() | {"J", *UNCAUGHT} == RULES.keys()
+    assert CAUGHT.keys() | {"J", "6", *UNCAUGHT} == RULES.keys()
     for rule, (_, seed) in CAUGHT.items():
-        assert seed < RARELY.get(rule, FOUND_WITHIN), rule
+        assert seed < FOUND_WITHIN, rule
 
 
 MINUTE_MS = 60_000
@@ -119,6 +118,32 @@ def test_rule_j_is_missed_by_a_script_of_its_own() -> None:
         "'ada' in 'all' has 0, not 1" in its or "has 0, not 1" in its for its in without.problems
     )
     assert not play(J_SETTINGS, J_SCRIPT).problems
+
+
+def test_rule_6_keeps_a_wiped_agent_from_certifying_part_of_a_window() -> None:
+    """a0 certifies alone, loses its disk, reads part of a1's log and is overridden again."""
+    at, later = ev.START_MS, ev.START_MS + 120 * MINUTE_MS
+
+    def certify_alone(at: int) -> list[ev.Event]:
+        override = ev.Override(at + 10, 0, "clicks", frozenset({1}))
+        return [ev.Keep(at, 0), ev.Keep(at + 1, 0), override, ev.Certify(at + 20, 0, 40)]
+
+    board = Definition(rule="sum", windows=(WindowSpec("hour", keep="2d"),))
+    script = [
+        ev.Change(at, 0, "define", "clicks", board),
+        *_exchanges(at + 10, 1),
+        ev.Writes(at + 300, 0, (tuple(Figure("clicks", f"m{n}", 1) for n in range(12)),)),
+        *_exchanges(at + 400, 1),
+        *certify_alone(later - 900),
+        *_exchanges(later - 600, 1),
+        ev.Start(later, 0, "wipe", 5),
+        *_exchanges(later + 10, 0, times=3),
+        *certify_alone(later + 200),
+    ]
+    settings = replace(J_SETTINGS, theme="finals")
+    without = play(replace(settings, omit=frozenset("6")), script)
+    assert any("certified different rows" in problem for problem in without.problems)
+    assert not play(settings, script).problems
 
 
 @cache
