@@ -36,7 +36,7 @@ class ShardFinal(msgspec.Struct):
     certificates: by version. started: by version, the `versions` of its overrides.
     is_upgraded: whether all of its agents have the feature `shard_finals`.
     certified_ms: when the first agent certified it.
-    regions: the region of each active agent.
+    regions: the region of each agent. active: those that were not removed.
     problem: why there is no certificate.
     is_empty: whether the shard is proven to have no entries in the whole ring.
     """
@@ -48,6 +48,7 @@ class ShardFinal(msgspec.Struct):
     is_upgraded: bool = False
     certified_ms: int | None = None
     regions: dict[str, str] = {}
+    active: list[str] = []
     pending: PendingFinal | None = None
     problem: Failure | None = None
     is_empty: bool = False
@@ -103,7 +104,8 @@ async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
         started=[(each.version, each.versions) for each in final.overrides.values()],
         is_upgraded=not state.ring.agents_lacking(features.SHARD_FINALS),
         certified_ms=min((ms for ms, _ in final.certificates.values()), default=None),
-        regions={agent.name: agent.region for agent in state.ring.active()},
+        regions={agent.name: agent.region for agent in state.ring.agents.values()},
+        active=state.ring.names(),
         pending=pending_of(state, requested.space, final),
         problem=None if final.certificates else Failure.of(not_certified(services, requested)),
     )
@@ -177,7 +179,7 @@ def _empty_query(parts: Sequence[ShardFinal]) -> EmptyQuery | None:
             without = () if part.lists_shards(first) else part.certificates[first].without
             agents = part.certificates[first].agents
             names = agents if isinstance(agents, list) else ()
-            certifiers = tuple(each for each in part.regions.items() if each[0] in names)
+            certifiers = tuple((name, part.regions[name]) for name in part.active if name in names)
             return EmptyQuery(part.space, part.certified_ms, certifiers, tuple(without))
     return next((EmptyQuery(part.space) for part in parts if part.space), None)
 
@@ -194,6 +196,22 @@ def whole_versions(parts: Sequence[ShardFinal]) -> dict[int, Whole]:
             combined = hash_of_shards(bytes.fromhex(each) if each else None for each in hashes)
             wholes[version] = Whole(merged_certificate(chosen, combined), chosen, hashes)
     return wholes
+
+
+def gained_region(parts: Sequence[ShardFinal], whole: Whole) -> bool:
+    """Whether a shard was certified with a region that an earlier shard did not know.
+
+    It may have been proven empty before that region joined, and the combined hash has changed.
+    """
+    certified = [
+        (part.certified_ms or 0, {part.regions.get(name) for name in certificate.agents})
+        for part, certificate in zip(parts, whole.parts, strict=True)
+        if certificate and certificate.mode == "unanimous" and isinstance(certificate.agents, list)
+    ]
+    certified.sort(key=lambda each: (each[0], len(each[1])))
+    return whole.certificate.version == 0 and any(
+        regions - certified[0][1] - {None} for _, regions in certified
+    )
 
 
 def _certificate_at(

@@ -37,7 +37,13 @@ from agent.api.final_lookup import (
     name_of_final,
     read_rows,
 )
-from agent.api.final_shards import Whole, finals_of_shards, whole_final, whole_versions
+from agent.api.final_shards import (
+    Whole,
+    finals_of_shards,
+    gained_region,
+    whole_final,
+    whole_versions,
+)
 from agent.api.http.route import Query, Route
 from agent.api.operations import operation_of, run_in
 from agent.api.queries import GENERATION, LIMIT, OFFSET, SHARD
@@ -224,7 +230,9 @@ async def _merged(call: Call) -> web.StreamResponse:
             if version != certificate.version
         ],
         pending=pending[0] if pending else None,
-        conflict=len(orders) > 1 or any(part.conflict for part in known),
+        conflict=len(orders) > 1
+        or gained_region(shards, whole)
+        or any(part.conflict for part in known),
         late=sum(part.late for part in known),
         offset=offset,
         total=certificate.members,

@@ -208,7 +208,7 @@ async def test_shard_that_has_not_met_a_region_waits_for_it():
 async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
     async with running_finals(("eu",), 2) as finals:
         await finals.board("cup")
-        await finals.board("witness")  # final once shard 0 of eu has acknowledged the day alone
+        await finals.board("alone")  # final once shard 0 of eu has acknowledged the day alone
         us = await finals.ring.add("us", start=False)
         proxies = (*finals.ring["eu"].proxies, *us.proxies)
         for proxy in proxies:
@@ -218,12 +218,16 @@ async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
         definition = {"rule": "sum", "ties": "member", "windows": windows}
         await finals.send("us", "PUT", "/v1/boards/cup", definition)
         await finals.play("us", "cup", SCORES)
-        await finals.play("eu", "witness", SECOND)
+        await finals.play("eu", "alone", SECOND)
+        await finals.send("us", "PUT", "/v1/boards/alone", definition)
+        await finals.play("us", "alone", {name: SCORES[name] for name in members(0, 4)})
         day = await finals.next_day()
-        await finals.final("eu", "witness", day)
+        assert not (await finals.final("eu", "alone", day))["conflict"]
         for agent in (finals.ring["eu"], us):
             agent.proxies[1].heal()
         await finals.final("eu", "cup", day, "shard=1")
         await finals.assert_absent("eu", "cup", day)
         finals.ring.heal()
         await finals.assert_whole("eu", "cup", day, ranked(SCORES))
+        await finals.final("eu", "alone", day, "shard=0")
+        assert (await finals.final("eu", "alone", day))["conflict"]
