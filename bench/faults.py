@@ -37,7 +37,9 @@ async def faults(folder: Path, scale: Scale) -> list[Figure]:
     for number in range(min(ROUNDS_MAX, scale.rounds)):
         for name, ms in (await _round(folder / str(number), scale)).items():
             samples_ms[name].append(ms)
-    report = await chaos.run(chaos.Options(CHAOS_SEED, CHAOS_S, faults=tuple(available())))
+    report = await chaos.run(
+        chaos.Options(CHAOS_SEED, CHAOS_S, faults=tuple(available()), shards=1)
+    )
     if not report.right:
         raise RingError(f"the chaos run failed: {report.findings}")
     run = f"during a {CHAOS_S:g} s chaos plan"

@@ -68,14 +68,19 @@ class Injector:
         self.problems: list[str] = []
 
     async def run(self, plan: list[Step], say: Callable[[str], None]) -> None:
-        """Inject each fault at its time; returns when the last has ended."""
+        """Inject each fault at its time; returns when the last has ended.
+
+        On a slow machine, faults queue behind restarts. Those still queued at the end of the plan
+        are skipped, unless their kind has not had an effect yet.
+        """
         began = asyncio.get_running_loop().time()
+        end_s = began + max((step.at_s + step.seconds for step in plan), default=0)
         async with asyncio.TaskGroup() as group:
             for step in plan:
                 await asyncio.sleep(began + step.at_s - asyncio.get_running_loop().time())
-                group.create_task(self._strike(step, say))
+                group.create_task(self._strike(step, end_s, say))
 
-    async def _strike(self, step: Step, say: Callable[[str], None]) -> None:
+    async def _strike(self, step: Step, end_s: float, say: Callable[[str], None]) -> None:
         make: Mapping[Fault, Callable[[Step], Awaitable[bool]]] = {
             Fault.CUT: self._cut_off,
             Fault.STAGGER: self._stagger,
@@ -95,6 +100,9 @@ class Injector:
         async with self._parts.setdefault(step.part, asyncio.Lock()):
             if step.part[1] == "process" and self._ring[step.agent].process is None:
                 return  # it did not come back from an earlier fault, which was noted
+            if asyncio.get_running_loop().time() > end_s and step.fault in self.struck:
+                say(f"{step} (skipped: time is up)")
+                return
             say(str(step))
             name = f"{step.fault} {step.agent}"
             self.now.append(name)
