@@ -58,7 +58,7 @@ class Options:
     collects: whether it closes, certifies and collects windows.
     clock: decides which windows take an entry. records_max: how many records it stores.
     put_back: its file is an old copy, as the start of a process would find out.
-    shown: see Collector.
+    shown: see Collector. chunks: replaces the configuration's small limits.
     """
 
     collects: bool = False
@@ -66,6 +66,7 @@ class Options:
     records_max: int = INT64_MAX
     put_back: bool = False
     shown: Callable[[int], bool] = lambda _lsn: True
+    chunks: ChunkLimits | None = None
 
 
 @dataclass
@@ -180,7 +181,9 @@ async def running(
     config = config_of(folder, name, url, ring, seeds or [])
     clock = RingClock(now_ms, now_ms, 0)
     peers = Peers(config, _secrets(folder / name, secret), queue, readers, clock)
-    limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
+    limits = options.chunks or ChunkLimits(
+        config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max
+    )
     client = Client(config.gossip)
     scrubbing = Readers(store)
     ranges = Ranges(peers, client, scrubbing)

@@ -15,13 +15,14 @@ from agent.repair.redis_scrubber import ScrubberReport
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
 from agent.replica.entries import Write
+from agent.replica.exchange import ChunkLimits
 from agent.replica.moderation import Erase
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
 from tests.integration.file_damage import edit
-from tests.integration.gossip_rig import now_ms, running, same_cells
+from tests.integration.gossip_rig import Options, now_ms, running, same_cells
 from tests.integration.test_audit import ASLEEP, audit, file_of
 from tests.integration.test_erasures import ERASED, like
 from tests.unit.core_agents import CoreAgent
@@ -30,9 +31,9 @@ from tests.waiting import eventually
 NAME = ERASED.encode()
 
 
-async def fill(agent):
+async def fill(agent, keys=30):
     await agent.do(Define("likes", check(Definition(rule="distinct"))))
-    entries = [Entry(ERASED, add=1, key=f"k{n}", at=now_ms()) for n in range(30)]
+    entries = [Entry(ERASED, add=1, key=f"k{n}", at=now_ms()) for n in range(keys)]
     await agent.do(Write((Group("counters", entries, range(len(entries))),)))
     await agent.do(like(ERASED, "x", "y", "z"))
     await agent.do(like("photo", ERASED, "x"))
@@ -61,8 +62,12 @@ async def findings(agent, peer):
 
 @pytest.mark.parametrize("is_replicated", [True, False])
 async def test_an_erasure_in_progress_is_no_difference(tmp_path, monkeypatch, is_replicated):
-    async with running(tmp_path, "eu") as eu, running(tmp_path, "us", [eu.url]) as us:
-        await fill(eu)
+    options = Options(chunks=ChunkLimits())
+    async with (
+        running(tmp_path, "eu", options=options) as eu,
+        running(tmp_path, "us", [eu.url], options=options) as us,
+    ):
+        await fill(eu, keys=3_000)
         await eventually(lambda: same_cells(eu, us))
         for one, other in ((eu, us), (us, eu)):
             await eventually(partial(has_read, one, other))

@@ -97,6 +97,8 @@ class Readers:
         else:
             if status == 200:
                 assert page["total"] == MEMBERS, page
+            elif page["code"] == "busy":  # the port opens before the database does
+                assert "starting" in page["detail"], page
             else:
                 assert page["code"] in ("rebuilding", "rank_store_down"), page
             self.seen[f"ready {ready}, page {status}"] += 1
