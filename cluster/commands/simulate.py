@@ -63,7 +63,8 @@ def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozense
 @click.option(
     "--theme",
     type=click.Choice(THEMES),
-    help="Scenario to emphasize. Default: derived from the seed.",
+    metavar="THEME",
+    help=f"Scenario to emphasize: {', '.join(THEMES)}. Default: derived from the seed.",
 )
 @click.option(
     "--omit",

@@ -199,7 +199,8 @@ def _line(entry: dict[str, Any], tick_ms: int | None) -> str:
     if tick_ms is not None:
         exact_ms = round(datetime.fromisoformat(entry["reached_at"]).timestamp() * 1000)
         reached_ms = exact_ms // tick_ms * tick_ms
-    return f"{entry['rank']} {entry['member']} {entry['score']} {reached_ms}\n"
+    at_limit = " clamped" if abs(entry["score"]) == 2**53 - 1 else ""
+    return f"{entry['rank']} {entry['member']} {entry['score']} {reached_ms}{at_limit}\n"
 
 
 @pytest.mark.timeout(300)  # a dozen of commands, each a process of its own

@@ -148,6 +148,7 @@ def _direct(url: str, board: Board, lines: Sequence[Line]) -> None:
     reader = load_reader()
     want = [
         {"rank": rank, "member": member, "score": board.rules.carried(score), "reached_ms": tick_ms}
+        | {"clamped": abs(score) >= board.rules.carried(2**64)}
         for rank, member, score, _, tick_ms in lines
     ]
     with redis.Redis.from_url(url, decode_responses=True) as client:
