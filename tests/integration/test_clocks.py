@@ -136,7 +136,9 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         ring.change("a", "agent", "clock_shift_ms", 2 * DAY_MS)
         await ring.start("a")
         one = Three(ring, session)
-        await send(session, ring["a"], "PUT", "/v1/boards/days", BOARDS["days"])
+        # Empty shards close windows only if these get final standings.
+        definition = {"rule": "sum", "windows": [{"name": "day", "certify": False}]}
+        await send(session, ring["a"], "PUT", "/v1/boards/days", definition)
         entry = {"member": member, "add": 1, "key": "k", "at": now_ms() + 2 * DAY_MS}
         assert (await one.write("a", "days", **entry))[0] == 200
 
