@@ -67,7 +67,7 @@ groups:
         for: 1h
         labels: {severity: warning}
       - alert: TallyringKeysMany
-        expr: tallyring_facts / tallyring_facts_max >= 0.7
+        expr: tallyring_facts_live / tallyring_facts_max >= 0.7
         labels: {severity: warning}
       - alert: TallyringScoresClamped
         expr: increase(tallyring_projection_clamped_total[1h]) > 0

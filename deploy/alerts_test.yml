@@ -25,7 +25,7 @@ tests:
       - {series: 'tallyring_incarnations{instance="eu"}', values: 1+1x90}
       - {series: 'tallyring_repair_damaged_total{instance="eu"}', values: 0+1x90}
       - {series: 'tallyring_finals_pending{instance="eu"}', values: 1x90}
-      - {series: 'tallyring_facts{instance="eu"}', values: 700x90}
+      - {series: 'tallyring_facts_live{instance="eu"}', values: 700x90}
       - {series: 'tallyring_facts_max{instance="eu"}', values: 1000x90}
       - {series: 'tallyring_alarm_raised{instance="eu", alarm="keys_high"}', values: 1x90}
       - {series: 'tallyring_projection_clamped_total{instance="eu"}', values: 0+1x90}
@@ -68,7 +68,7 @@ tests:
       - {series: 'tallyring_peer_state{instance="us", peer="eu", state="ok"}', values: 1x90}
       - {series: 'tallyring_peer_rows_behind{instance="us", peer="eu"}', values: 0 20000 0x90}
       - {series: 'tallyring_incarnations{instance="us"}', values: 1x90}
-      - {series: 'tallyring_facts{instance="us"}', values: 60000000x90}
+      - {series: 'tallyring_facts_live{instance="us"}', values: 60000000x90}
       - {series: 'tallyring_facts_max{instance="us"}', values: 100000000x90}
     alert_rule_test:
       - {alertname: TallyringDown, eval_time: 80m}

@@ -11,12 +11,10 @@ KEYS_HIGH_PERCENT = 70
 
 def capacity_alarms(services: Services, who: str) -> dict[AlarmName, str]:
     """The raised capacity alarms of this shard; `who` names the agent in them."""
-    keys, limit = services.queue.state.records, services.config.agent.facts_max
+    keys, limit = services.queue.state.live_records, services.config.agent.facts_max
     if 100 * keys < KEYS_HIGH_PERCENT * limit:
         return {}
     fix = "raise agent.facts_max and restart, or shorten key_retention"
-    if absent := ", ".join(sorted(services.collector.status().held)):
-        fix = f"expiry is waiting for {absent}. Restore or remove that agent, or {fix}"
     if keys >= limit:
         return {
             "keys_full": f"{who} rejects keyed writes: it has reached its limit of {limit:,}"

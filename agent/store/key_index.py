@@ -3,6 +3,8 @@
 Every run stores the sorted 32-bit hashes of its keys, in the transaction that writes its records.
 A hit is only a hint and is verified against the run. A miss is trusted, and a wrong one would count
 an entry twice, so the hashes have a checksum and are rebuilt from the run if it does not match.
+
+Buckets that local writes use are indexed in memory (live_keys.py). Others are searched on disk.
 """
 
 from __future__ import annotations
@@ -11,15 +13,18 @@ import sqlite3
 import sys
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from zlib import crc32
 
+from agent.crdt.cell import SlotGroup
 from agent.crdt.slot import Kind
 
 RECORD = int(Kind.RECORD)
 # Hashes are partitioned by their top bits, which bounds what is sorted or copied at once.
 _PARTITIONS, _SHIFT = 64, 26
 _RUN_MASK = 2**32 - 1
+# Searching a run for one key reads at least one page.
+SEARCH_COST_BYTES = 4_096
 
 
 def key_prefix(slot: bytes) -> bytes:
@@ -60,17 +65,28 @@ def rebuild_hashes(db: sqlite3.Connection, run: int) -> None:
 
 def read_hashes(db: sqlite3.Connection, run: int) -> array[int]:
     """The sorted hashes of a run; rebuilt first if they are missing or corrupt."""
-    query = "SELECT CAST(hashes AS BLOB), CAST(checksum AS INTEGER) FROM run_keys WHERE run = ?"
-    row = db.execute(query, (run,)).fetchone()
-    if row is None or crc32(row[0] or b"", run) != row[1]:
+    while (hashes := _stored_hashes(db, run)) is None:
         rebuild_hashes(db, run)
-        row = db.execute(query, (run,)).fetchone()
+    return hashes
+
+
+def _stored_hashes(
+    db: sqlite3.Connection, run: int, bytes_max: int = sys.maxsize
+) -> array[int] | None:
+    """The sorted hashes of a run; None if they are missing, corrupt or too large."""
+    row = db.execute(
+        "SELECT CAST(hashes AS BLOB), CAST(checksum AS INTEGER) FROM run_keys"
+        " WHERE run = ? AND length(hashes) <= ?",
+        (run, bytes_max),
+    ).fetchone()
+    if row is None or crc32(row[0], run) != row[1]:
+        return None
     return _little_endian(array("I", row[0]))
 
 
 def common_hashes(stored: Sequence[int], wanted: set[int]) -> set[int]:
     """Those of the wanted hashes that are among a run's."""
-    if 16 * len(wanted) > len(stored):
+    if 16 * len(wanted) >= len(stored):
         return wanted.intersection(stored)
     last = len(stored) - 1
     return {value for value in wanted if stored[bisect_left(stored, value, 0, last)] == value}
@@ -136,11 +152,33 @@ def _union(old: array[int], new: Iterable[int]) -> array[int]:
 
 
 class KeyIndex(dict[bytes, BucketIndex]):
-    """By space, the keys in the tables: 8 bytes each. Spaces without records are absent."""
+    """By space, the keys in the tables: 8 bytes each. Only a cache of the selected spaces.
 
-    def refresh(self, db: sqlite3.Connection, spaces: Iterable[bytes] | None = None) -> None:
-        """Catch up with the tables in these spaces, or in all."""
-        for space, checksums in _indexed_runs(db, spaces):
+    The keys of an absent space are found with `runs_with_keys`. One thread changes the index.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._selected: set[bytes] = set()
+
+    def select(
+        self, db: sqlite3.Connection, added: Collection[bytes], removed: Collection[bytes]
+    ) -> None:
+        """Start indexing some spaces, and release others."""
+        self._selected.update(added)
+        self._selected.difference_update(removed)
+        for space in removed:
+            self.pop(space, None)
+        self.refresh(db, added)
+
+    def refresh(self, db: sqlite3.Connection, spaces: Iterable[bytes]) -> None:
+        """Catch up with the tables in those of these spaces that are selected."""
+        query = (
+            "SELECT id, CAST(checksum AS INTEGER) FROM spaces LEFT JOIN run_keys ON run = id"
+            " WHERE (records <> 0 OR run IS NOT NULL) AND space = ?"
+        )
+        for space in self._selected.intersection(spaces):
+            checksums: dict[int, int | None] = dict(db.execute(query, (space,)))
             if not checksums:
                 self.pop(space, None)
                 continue
@@ -151,15 +189,20 @@ class KeyIndex(dict[bytes, BucketIndex]):
             self[space] = bucket
 
 
-def _indexed_runs(
-    db: sqlite3.Connection, spaces: Iterable[bytes] | None
-) -> Iterator[tuple[bytes, dict[int, int | None]]]:
-    query = (
-        "SELECT space, id, CAST(checksum AS INTEGER) FROM spaces LEFT JOIN run_keys ON run = id"
-        " WHERE (records <> 0 OR run IS NOT NULL)"
-    )
-    if spaces is None:
-        spaces = {space for space, _, _ in db.execute(query)}
-    for space in spaces:
-        rows = db.execute(f"{query} AND space = ?", (space,))
-        yield space, {run: checksum for _, run, checksum in rows}
+def runs_with_keys(
+    db: sqlite3.Connection, runs: Iterable[int], groups: Sequence[SlotGroup]
+) -> Iterator[tuple[SlotGroup, int]]:
+    """Pair keys of a space that is not indexed with the runs that may hold them. Only reads.
+
+    One run's hashes are in memory at a time. A run is paired with every key if its hashes are
+    corrupt, or if searching it for so few keys is cheaper than reading them.
+    """
+    by_hash: dict[int, list[SlotGroup]] = {}
+    for group in groups:
+        by_hash.setdefault(key_hash(group[1], group[2]), []).append(group)
+    wanted = set(by_hash)
+    for run in runs:
+        stored = _stored_hashes(db, run, SEARCH_COST_BYTES * len(groups))
+        for hashed in wanted if stored is None else common_hashes(stored, wanted):
+            for group in by_hash[hashed]:
+                yield group, run

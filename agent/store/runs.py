@@ -12,7 +12,7 @@ unreachable rows later.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import reduce
 from operator import xor
 from typing import NamedTuple
@@ -76,6 +76,14 @@ def stored_sums(db: sqlite3.Connection, runs: Iterable[int]) -> Sums:
     """The sums that are stored for these runs, together."""
     query = "SELECT print, cells, records FROM spaces WHERE id = ?"
     return reduce(Sums.plus, (row for run in runs for row in db.execute(query, (run,))), Sums())
+
+
+def record_counts(db: sqlite3.Connection) -> Iterator[tuple[bytes, int]]:
+    """The spaces that have records, and how many."""
+    return db.execute(
+        "SELECT CAST(space AS BLOB), CAST(total(records) AS INTEGER) FROM spaces"
+        " WHERE records > 0 GROUP BY space"
+    )
 
 
 def counted_sums(db: sqlite3.Connection, run: int) -> Sums:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from binascii import unhexlify
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
@@ -20,7 +20,14 @@ from agent.crdt.slot import COUNTER_KINDS
 from agent.crdt.total import Total, contribution
 from agent.errors import DamagedCell
 from agent.replica.state import WorkingSet
-from agent.store.key_index import RECORD, KeyIndex, is_key_prefix, key_hash, key_prefix
+from agent.store.key_index import (
+    RECORD,
+    KeyIndex,
+    is_key_prefix,
+    key_hash,
+    key_prefix,
+    runs_with_keys,
+)
 from agent.store.lookup import (
     BLOB,
     CELLS,
@@ -44,7 +51,7 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     The cells of groups are among the working set's cells as well.
 
     Args:
-        index: without it, records are looked up in every run of their space.
+        index: without it, records are searched on disk.
 
     Raises:
         DamagedCell: a cell does not match its fingerprint.
@@ -132,10 +139,10 @@ def _load_new_keys(
     for buckets, keys in reads.keys.items():
         loaded.keys[buckets], hits = dict.fromkeys(keys, ()), set[EntryKey]()
         for space in buckets if keys else ():
-            if index is None:
-                hits |= keys
-            elif bucket := index.get(space):
+            if bucket := index and index.get(space):
                 hits.update(bucket.hits(keys))
+            elif sources.runs[space]:
+                hits |= keys
             for changes in sources.view.changes_in(space):
                 hits.update(changes.hits(keys))
         if hits:
@@ -193,6 +200,7 @@ def _load_cells(
     """Read the cells that did not come with a total."""
     view, runs, cells, has_counters = sources.view, sources.runs, loaded.cells, set(complete)
     wanted, probes = [], []
+    records: dict[SlotGroup, list[Key]] = {}
     for key, row in cells.items():
         if row is not None:
             continue
@@ -206,31 +214,31 @@ def _load_cells(
                 break
         else:
             if slot[0] == RECORD:
-                for run in _candidates(runs, index, space, member, key_prefix(slot)):
-                    wanted.append(key)
-                    probes.append((run, BLOB + member, BLOB + slot))
+                records.setdefault((space, member, key_prefix(slot)), []).append(key)
             elif first_run is not None:
                 wanted.append(key)
                 probes.append((first_run, BLOB + member, BLOB + slot))
+    for group, run in _candidates(runs, index, records):
+        wanted += records[group]
+        probes += [(run, BLOB + member, BLOB + slot) for _, member, slot in records[group]]
     for at, columns in look_up(runs.db, CELLS, probes):
         cells[wanted[at]] = cell_in(wanted[at][:2], columns)
 
 
 def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) -> None:
     runs = sources.runs
-    wanted: list[tuple[SlotGroup, int]] = []
+    stored: list[SlotGroup] = []
     changed: list[SlotGroup] = []
     for group in loaded.groups:
-        space, member, prefix = group
+        space, member, _ = group
         first_run, layers = sources[space]
         if first_run is not None:
-            for run in _candidates(runs, index, space, member, prefix):
-                wanted.append((group, run))  # noqa: PERF401 -- there is rarely one
+            stored.append(group)
         for members in layers:
             if member in members:
                 changed.append(group)
                 break
-    wanted.sort()  # neighbours share pages
+    wanted = sorted(_candidates(runs, index, stored))  # neighbours share pages
     probes = [(run, member, prefix, above(prefix)) for (_, member, prefix), run in wanted]
     grouped: dict[SlotGroup, dict[Key, Row | None]] = {}
     for at, columns in look_up(runs.db, GROUPS, probes):
@@ -246,14 +254,22 @@ def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) 
 
 
 def _candidates(
-    runs: Runs, index: KeyIndex | None, space: bytes, member: bytes, prefix: bytes
-) -> Sequence[int]:
-    """The runs that may hold a member's slots with a prefix."""
-    if index is None or not is_key_prefix(prefix):
-        return runs.holding(space, prefix)
-    bucket = index.get(space)
-    hits = bucket.runs_of(key_hash(member, prefix)) if bucket else ()
-    return [run for run in hits if run in runs[space]] if hits else ()
+    runs: Runs, index: KeyIndex | None, groups: Iterable[SlotGroup]
+) -> Iterator[tuple[SlotGroup, int]]:
+    """Pair groups of slots with the runs that may hold them."""
+    unindexed: dict[bytes, list[SlotGroup]] = {}
+    for group in groups:
+        space, member, prefix = group
+        if not is_key_prefix(prefix):
+            yield from zip(repeat(group), runs.holding(space, prefix))
+        elif bucket := index and index.get(space):
+            for run in bucket.runs_of(key_hash(member, prefix)):
+                if run in runs[space]:
+                    yield group, run
+        else:
+            unindexed.setdefault(space, []).append(group)
+    for space, keys in unindexed.items():
+        yield from runs_with_keys(runs.db, runs[space], keys)
 
 
 def _check(

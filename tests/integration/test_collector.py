@@ -93,7 +93,7 @@ async def test_a_day_is_collected_once_all_have_closed_and_read_it_and_keep_is_o
         assert all(agent.queue.state.records == 0 for agent in ring.agents.values())
 
 
-async def test_with_a_member_away_everything_stays_and_keys_are_bounded(tmp_path: Path) -> None:
+async def test_with_a_member_away_everything_stays_and_writes_continue(tmp_path: Path) -> None:
     async with ring_of(tmp_path, records_max=3) as ring:
         for number, name in enumerate(NAMES):
             await ring.agents[name].do(entry("m", f"key-{number}"))
@@ -108,15 +108,11 @@ async def test_with_a_member_away_everything_stays_and_keys_are_bounded(tmp_path
             assert agent.queue.state.records == 3
             assert await has(agent, DAY_ID)
         fresh = Entry("m", add=1, key="key-9", at=ring.clock.ms)
-        with pytest.raises(Unavailable, match="'c'") as refused:
-            await ring.agents["a"].do(Write((Group("daily", [fresh], range(1)),)))
-        assert refused.value.code == "busy"
-        assert "'a'" not in refused.value.detail
-        assert "'b'" not in refused.value.detail
-        await ring.agents["a"].do(entry("m"))  # one without a key goes on
+        await ring.agents["a"].do(Write((Group("daily", [fresh], range(1)),)))
+        await ring.agents["a"].do(entry("m"))
 
         await ring.start("c")
-        await ring.all(lambda agent: agent.queue.state.records == 0)
+        await ring.all(lambda agent: agent.queue.state.records == 1)
         await ring.all(lambda agent: lacks(agent, DAY_ID))
         await ring.agents["a"].do(Write((Group("daily", [fresh], range(1)),)))
         await same_state(ring)

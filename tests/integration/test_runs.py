@@ -61,6 +61,7 @@ def group_of(row):
 
 
 def write_runs(bench, space=SPACE):
+    bench.store.index_keys([space], [])
     rows = [record(number, space) for number in range(20)]
     for start in range(0, 20, 4):
         bench.put(*rows[start : start + 4], records=4)
@@ -135,6 +136,8 @@ def test_random_histories_match_a_dictionary(bench, monkeypatch, seed):
         totals = totals_in(plain, members)
         bench.put(*asked, dropped=gone, totals=totals, records=records_in(plain) - before)
         match chance.randrange(16):
+            case 6 | 7:
+                bench.store.index_keys(*[[space] for space in chance.sample(SPACES, 2)])
             case 0:
                 space, size = chance.choice(SPACES), len(plain)
                 plain = {key: row for key, row in plain.items() if key[0] != space}

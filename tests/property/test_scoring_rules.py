@@ -112,7 +112,6 @@ class Cells:
             incs=[INC, 99],
             records_left=1_000,
             records_max=1_000,
-            records_held_by=lambda _series: [],
         )
         assert board.definition is not None
         rule = board.definition.scoring

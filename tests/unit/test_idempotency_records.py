@@ -20,7 +20,6 @@ from agent.crdt.slot import Kind, key_in, slot_of_key, slot_of_replica
 from agent.crdt.space import NO_SHAPE, Space, decode_space, encode_space
 from agent.entry import Entry
 from agent.errors import Conflict, Gone, Malformed, Unavailable
-from agent.replica.collection import SetRetentionMarks
 from agent.replica.entries import Write
 from agent.replica.operation import Written
 from tests.unit.core_agents import (
@@ -368,23 +367,28 @@ def test_the_cap_holds_within_a_batch_and_over_the_boards_of_a_request() -> None
     assert agent.state.records == 2
 
 
-def test_the_member_whose_absence_holds_the_keys_is_named() -> None:
-    a, b, c = three(DAILY, records_max=1)
-    a.one("b", keyed("k"))
-    later = NOW_MS + 2 * HOUR_MS
+def test_keys_past_their_retention_do_not_count_even_before_they_are_closed() -> None:
+    a, b, _ = three(DAILY, records_max=1)
+    b.one("b", keyed("k"))
     bucket = KEYS.at(NOW_MS)
     assert bucket is not None
-    close = SetRetentionMarks((DueMark(Kind.CLOSE, keys_series("b", 0), bucket),))
-    for agent in (a, b):
-        assert agent.changed(close)
-    a.pull(b)
-    detail = a.refused("b", keyed("k2", at=later), now_ms=later).detail
-    assert "'c'" in detail
-    assert "'b'" not in detail
-    c.changed(close)
-    a.pull(c)
-    detail = a.refused("b", keyed("k2", at=later), now_ms=later).detail
-    assert "'a', 'b', 'c'" in detail, "all have closed, nobody has acknowledged"
+    later = bucket.end_ms + HOUR_MS
+    a.pull(b, now_ms=later)
+    assert a.refused("b", keyed("k2", at=later - 1), now_ms=later - 1).code == "busy"
+    a.one("b", keyed("k2", at=later), now_ms=later)
+    assert (a.state.records, a.state.live_records) == (2, 1)
+    assert a.refused("b", keyed("k3", at=later), now_ms=later).code == "busy"
+
+
+def test_low_disk_space_rejects_only_new_keys(agent: CoreAgent) -> None:
+    agent.one("b", keyed("k1"))
+    agent.committer.disk_low = "5 bytes are free"
+    error = agent.refused("b", keyed("k2"))
+    assert (error.code, "5 bytes are free" in error.detail) == ("busy", True)
+    assert agent.one("b", keyed("k1"))[1].counted_ms == NOW_MS
+    agent.write("b", Entry("m", add=1))
+    agent.committer.disk_low = ""
+    agent.one("b", keyed("k2"))
 
 
 def test_peers_records_count_and_collected_ones_make_room() -> None:
