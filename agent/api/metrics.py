@@ -141,6 +141,8 @@ METRICS: tuple[Metric, ...] = (
     gauge("boards_overruled", "Definitions superseded by a concurrent one.",
         lambda of: sum(len(board.overruled) for board in of.state.catalog)),
     gauge("facts", "Idempotency keys retained.", lambda of: of.state.records),
+    gauge("facts_live", "Idempotency keys within their retention.",
+        lambda of: of.state.live_records),
     gauge("facts_max", "The agent.facts_max setting.",
         lambda of: of.services.config.agent.facts_max),
     counter("late_facts", "Entries received after their idempotency keys expired.",

@@ -118,7 +118,7 @@ class CountedWrite(Operation):
             and now.catalog is before.catalog
             and now.marks is before.marks
             and now.erased is before.erased
-            and now.records + self._records <= records_max
+            and self._records <= max(0, now.records_left(records_max))
         ):
             return False
         timed = any(each.hlc != before.hlc and not each.records for each in self.effects)

@@ -47,6 +47,8 @@ class State:
     caught_up: whether everything that this agent ever acknowledged is included: not while a new or
         restored file still has to read the peers' logs.
     records: how many records are stored.
+    expired_records: how many of them are past their retention. Not stored.
+    disk_low: why there is no disk space for new records; empty if there is. Not stored.
     marks, bans, erased: what the agents' own spaces say of windows and of members.
     aside: the impossible values that no operator has dismissed yet, at most ASIDE_KEPT_MAX.
     numbered_lsn: how much of the log `seq` includes: to have that commit is to have all up to here.
@@ -72,6 +74,8 @@ class State:
     fences: Mapping[int, Boot] = field(default_factory=dict)
     caught_up: bool = True
     records: int = 0
+    expired_records: int = field(default=0, compare=False)
+    disk_low: str = field(default="", compare=False)
     marks: RetentionMarks = field(default_factory=RetentionMarks)
     bans: Bans = field(default_factory=Bans)
     erased: Erasures = field(default_factory=Erasures)
@@ -79,6 +83,15 @@ class State:
     touched: Mapping[bytes, int] = field(default_factory=dict)
     touched_floor: int = 0
     aside: Mapping[Key, Aside] = field(default_factory=dict)
+
+    @property
+    def live_records(self) -> int:
+        """How many records are within their retention."""
+        return self.records - self.expired_records
+
+    def records_left(self, records_max: int) -> int:
+        """How many more records local writes may add."""
+        return 0 if self.disk_low else records_max - self.live_records
 
     def as_of(self, now_ms: int) -> dict[str, int | None]:
         """By region, the time up to which this state, no older than `now_ms`, includes it (ms)."""

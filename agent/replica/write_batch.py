@@ -65,7 +65,7 @@ class WriteBatch:
     own_seq: the number of this batch's own rows. Each record has one of its own below it, so that
         the value of a slot after it and the slot's newest value never have the same stamp.
     incs: all incarnations known, those of the batch's rows among them.
-    records_max: how many idempotency records are stored at the most.
+    records_max: the limit of idempotency records within their retention.
     load: reads what was not loaded before, once it is met.
     only_entries: whether all operations are local entries. Nothing reads their counters as cells
         then, so these stay in `changed_counters` instead of becoming rows and totals.
@@ -194,10 +194,8 @@ class WriteBatch:
             marks=state.marks,
             incs=self.incs,
             records_max=self.records_max,
-            records_left=self.records_max - state.records - self.more_records,
-            records_held_by=lambda series: state.marks.held_by(
-                series, state.agent, state.ring.names()
-            ),
+            records_left=state.records_left(self.records_max) - self.more_records,
+            disk_low=state.disk_low,
         )
 
     # --- writing ---------------------------------------------------------------------------

@@ -7,7 +7,7 @@ thread here; the simulator drives a `Committer` with a store in memory.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -25,6 +25,7 @@ from agent.replica.operation import Answer, Merged, Operation
 from agent.replica.received import Correction, Mend
 from agent.replica.ring_changes import NewIncarnation, RetireIncarnation
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
+from agent.store.live_keys import LiveKeys
 from agent.store.snapshot import SqliteSnapshot
 
 
@@ -66,7 +67,7 @@ class Committer:
     Args:
         store: opened, and its process begun.
         new_identity: (now in ms, the newest known incarnation) -> (a new one, a new log id).
-        records_max: how many idempotency records are stored at the most.
+        records_max: the limit of idempotency records within their retention.
     """
 
     def __init__(
@@ -79,6 +80,8 @@ class Committer:
         self._records_max = records_max
         self._new_identity = new_identity
         self.state = store.state()
+        self._live_keys = LiveKeys(self.state, store.record_counts(), store.index_keys)
+        self.disk_low = ""  # why new keys are rejected, if they are; any thread may set it
         # Where the incarnation was retired, the log was renewed when this process began.
         self._log_is_new = bool(self.state.retired_because)
 
@@ -99,9 +102,17 @@ class Committer:
         """
         commit = Commit(self.state, [])
         for transaction in _transactions(operations):
+            self._update_key_room(now_ms)
             commit.answers += self._run_or_fail(commit, transaction, now_ms)
+        self._update_key_room(now_ms)
         commit.state, commit.cells = self.state, self._store.cells
         return commit
+
+    def _update_key_room(self, now_ms: int) -> None:
+        state, disk_low = self.state, self.disk_low
+        expired = self._live_keys.expired(state, now_ms)
+        if expired != state.expired_records or disk_low != state.disk_low:
+            self.state = replace(state, expired_records=expired, disk_low=disk_low)
 
     def _run_or_fail(
         self, commit: Commit, operations: Sequence[Operation], now_ms: int
@@ -185,16 +196,21 @@ class Committer:
             self._check_retired(operations, outcome.state)
         if outcome.durable_change(before):
             self._store.commit(before, outcome)
+            self._live_keys.committed(outcome)
         self.state = outcome.state
         return outcome, answers
 
-    def count(self, write: Write, snapshot: SqliteSnapshot, now_ms: int) -> CountedWrite:
+    def count(self, write: Write, snapshot: SqliteSnapshot, now_ms: int) -> Operation:
         """Count a write over a snapshot, on any thread, for the writer to take over.
+
+        Close to a limit on keys it is returned uncounted: only the writer knows what has expired.
 
         Raises:
             Refused
             DamagedCell, sqlite3.Error: it can't be counted so.
         """
+        if snapshot.state.records_left(self._records_max) < write.cost:
+            return write
         return counted(write, snapshot.state, snapshot.load, now_ms, self._records_max)
 
     def _holds(self, write: CountedWrite) -> bool:
@@ -287,6 +303,12 @@ class Store(Protocol):
 
     def load(self, reads: ReadSet) -> WorkingSet:
         """Read cells and totals, None for those never written, and groups of slots."""
+
+    def record_counts(self) -> Iterable[tuple[bytes, int]]:
+        """How many records each space has. Called before the first commit."""
+
+    def index_keys(self, added: Collection[bytes], removed: Collection[bytes]) -> None:
+        """Note which buckets local writes search from now on, and which they no longer do."""
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
         """The cells that have changed above an lsn; None where that is not known."""

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -54,7 +54,7 @@ from agent.store.lock import file_ids, flush_lock
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
-from agent.store.runs import Runs, garbage, stored_sums, sweep
+from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
     checkpoint,
     damage,
@@ -145,7 +145,6 @@ class SqliteStore:
                 self._reader = open_reader(path)
                 self._reader.execute(f"PRAGMA cache_size = -{LOAD_CACHE_KIB}")
                 self._reader.execute("SELECT 1 FROM state").fetchone()
-                self._index.refresh(self._db)
                 self._runs = Runs(self._reader)
             except sqlite3.Error as error:
                 raise StoreError(f"{path}: {damage(error)}") from error
@@ -191,6 +190,14 @@ class SqliteStore:
         with self._viewing:
             view, runs = self.view, self._runs
         return load(view, runs, self._index, reads)
+
+    def record_counts(self) -> Iterable[tuple[bytes, int]]:
+        """How many records each space has. Call before the first commit."""
+        return record_counts(self._reader)
+
+    def index_keys(self, added: Collection[bytes], removed: Collection[bytes]) -> None:
+        """Change which buckets are indexed in memory. Does not wait: loads work either way."""
+        self._tables.submit(self._index.select, self._db, added, removed)
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
         """The cells that have changed above an lsn; None where that is unknown.

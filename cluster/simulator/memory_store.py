@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sqlite3
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import reduce
 from itertools import islice
@@ -202,6 +203,13 @@ class MemoryStore:
                 if there.startswith(board_prefix(board)):
                     self.late |= {(there, each) for each in self.complete_copies(there)}
         self._state = outcome.state
+
+    def record_counts(self) -> Iterable[tuple[bytes, int]]:
+        """How many records each space has."""
+        return Counter(key[0] for key in self._rows if key[2][0] == Kind.RECORD).items()
+
+    def index_keys(self, added: Collection[bytes], removed: Collection[bytes]) -> None:
+        """Do nothing: all records are in memory."""
 
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces: see SqliteStore.drop_spaces."""

@@ -126,8 +126,8 @@ class Writer:
 
     inc: the incarnation that writes; incs: all incarnations known.
     now_ms: the time of entries without `at`.
-    records_max, records_left: how many records may be stored in all, and how many more.
-    records_held_by: by a board's series of records, the members for which they are kept so long.
+    records_max, records_left: the limit of unexpired records, and how many more may be stored.
+    disk_low: why no more may be stored, if the cause is the disk.
     """
 
     agent: str
@@ -137,7 +137,7 @@ class Writer:
     incs: Sequence[int]
     records_max: int
     records_left: int
-    records_held_by: Callable[[bytes], Sequence[str]]
+    disk_low: str = ""
 
     def routing(self, board: CountedBoard) -> WindowRouting:
         """Finds the windows for its entries on a board."""
@@ -599,14 +599,12 @@ def refuse_fields(entry: Entry, rule: str, *fields: str) -> None:
             raise Malformed(f"not allowed on a board with rule {rule!r}", field=field_name)
 
 
-def records_are_full(held_by: Sequence[str], most: int) -> Unavailable:
-    """The refusal of a keyed entry where no more keys can be remembered."""
-    if held_by:
-        why = f"they are kept until {', '.join(map(repr, held_by))} has replicated them"
-        hint = "restore that agent, or remove it from the ring"
+def records_are_full(writer: Writer) -> Unavailable:
+    """The rejection of a keyed entry when no more keys can be stored."""
+    if writer.disk_low:
+        why = f"no disk space for more idempotency keys: {writer.disk_low}"
+        hint = "retry in another region; 'tallyring status' shows how to free space"
     else:
-        why = "they are kept for each board's key_retention"
-        hint = "retry later, or shorten key_retention"
-    return Unavailable(
-        "busy", f"limit of {most} idempotency keys reached; {why}", field="key", hint=hint
-    )
+        why = f"limit of {writer.records_max} idempotency keys within key_retention reached"
+        hint = "retry later, raise agent.facts_max, or shorten key_retention"
+    return Unavailable("busy", why, field="key", hint=hint)

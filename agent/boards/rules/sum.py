@@ -465,8 +465,7 @@ class SumCounting:
             scores = zip(windows, self._scores(member, windows), strict=True)
             return {route.window: score for route, score in scores if route.shown}
         if len(self._effect.records) >= writer.records_left:
-            series = keys_series(self._board.name, self._board.generation)
-            raise records_are_full(writer.records_held_by(series), writer.records_max)
+            raise records_are_full(writer)
         if routes.closed or not routes.open:
             routes = counting.routes(place, at_ms)
         return self._add_recorded(cell, amount, at_ms, content, routes.open)
