@@ -77,8 +77,9 @@ class Size:
     reads_per_s: peak rank reads per second, in this region.
     disk_bytes: scores, live keys and `finals_bytes`.
     busy: utilization at the peak, by resource.
-    outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops key
-        expiry, before shards reach `facts_max`. The keys then need `outage_disk_bytes` more.
+    outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
+        deletion of keys, with `outage_disk_bytes` of spare disk.
+    outage_disk_bytes_per_day: the spare disk that keys need for each day of an outage.
     """
 
     results_a_s: float
@@ -94,6 +95,7 @@ class Size:
     outage_at_peak_s: int
     outage_at_mean_s: int
     outage_disk_bytes: int
+    outage_disk_bytes_per_day: int
     busy: dict[str, float]
 
     @property
@@ -157,6 +159,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         outage_at_peak_s=round(spare_keys / results_per_s),
         outage_at_mean_s=round(spare_keys / results_per_s * PEAK),
         outage_disk_bytes=round(spare_keys * costs.key_bytes),
+        outage_disk_bytes_per_day=round(load.players * load.matches * costs.key_bytes),
         busy={
             "the processes of the shards": shard_cores / shards,
             "flush processes": flush_cores / shards,

@@ -14,10 +14,10 @@ groups:
         expr: min without (shard) (tallyring_tls_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
       - alert: TallyringRefusesWrites
-        expr: tallyring_alarm_raised{alarm=~"writes|keys_full"} == 1
+        expr: tallyring_alarm_raised{alarm=~"writes|keys_full|disk_low"} == 1
         labels: {severity: critical}
       - alert: TallyringAlarm
-        expr: tallyring_alarm_raised{alarm!~"writes|keys_full|keys_high"} == 1
+        expr: tallyring_alarm_raised{alarm!~"writes|keys_full|keys_high|disk_low|disk_filling"} == 1
         for: 1m
         labels: {severity: warning}
       - alert: TallyringErrors
@@ -68,6 +68,10 @@ groups:
         labels: {severity: warning}
       - alert: TallyringKeysMany
         expr: tallyring_facts_live / tallyring_facts_max >= 0.7
+        labels: {severity: warning}
+      - alert: TallyringDiskFilling
+        expr: tallyring_disk_full_seconds < 3 * 86400
+        for: 15m
         labels: {severity: warning}
       - alert: TallyringScoresClamped
         expr: increase(tallyring_projection_clamped_total[1h]) > 0

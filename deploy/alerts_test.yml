@@ -26,6 +26,7 @@ tests:
       - {series: 'tallyring_repair_damaged_total{instance="eu"}', values: 0+1x90}
       - {series: 'tallyring_finals_pending{instance="eu"}', values: 1x90}
       - {series: 'tallyring_facts_live{instance="eu"}', values: 700x90}
+      - {series: 'tallyring_disk_full_seconds{instance="eu"}', values: 200000x90}
       - {series: 'tallyring_facts_max{instance="eu"}', values: 1000x90}
       - {series: 'tallyring_alarm_raised{instance="eu", alarm="keys_high"}', values: 1x90}
       - {series: 'tallyring_projection_clamped_total{instance="eu"}', values: 0+1x90}
@@ -48,6 +49,7 @@ tests:
       - {alertname: TallyringCellsDamaged, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringFinalsWait, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringKeysMany, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
+      - {alertname: TallyringDiskFilling, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringScoresClamped, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRateLimited, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: info}}]}
 
@@ -88,5 +90,6 @@ tests:
       - {alertname: TallyringCellsDamaged, eval_time: 80m}
       - {alertname: TallyringFinalsWait, eval_time: 80m}
       - {alertname: TallyringKeysMany, eval_time: 80m}
+      - {alertname: TallyringDiskFilling, eval_time: 80m}
       - {alertname: TallyringScoresClamped, eval_time: 80m}
       - {alertname: TallyringRateLimited, eval_time: 80m}

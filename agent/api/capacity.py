@@ -7,10 +7,28 @@ from agent.gossip.incidents import AlarmName
 
 # As TallyringKeysMany in deploy/alerts.yml. `tallyring size` plans for 60% at the peak.
 KEYS_HIGH_PERCENT = 70
+DISK_FILLING_S = 86_400
 
 
 def capacity_alarms(services: Services, who: str) -> dict[AlarmName, str]:
     """The raised capacity alarms of this shard; `who` names the agent in them."""
+    return _of_keys(services, who) | _of_disk(services, who)
+
+
+def _of_disk(services: Services, who: str) -> dict[AlarmName, str]:
+    full_in_s = services.disk.full_in_s
+    fix = "free or add disk space"
+    if absent := ", ".join(sorted(services.collector.status().held)):
+        fix += f", or restore or remove {absent}, for which expired data is kept"
+    if services.disk.low:
+        return {"disk_low": f"{who} rejects keyed writes: {services.disk.low}; {fix}"}
+    if full_in_s is not None and full_in_s < DISK_FILLING_S:
+        hours = full_in_s / 3_600
+        return {"disk_filling": f"the disk of {who} will be full in about {hours:.1f} hours; {fix}"}
+    return {}
+
+
+def _of_keys(services: Services, who: str) -> dict[AlarmName, str]:
     keys, limit = services.queue.state.live_records, services.config.agent.facts_max
     if 100 * keys < KEYS_HIGH_PERCENT * limit:
         return {}

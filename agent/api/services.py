@@ -23,6 +23,7 @@ from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.redis_scrubber import RedisScrubber
 from agent.retention.collector import Collector
+from agent.store.disk_room import DiskRoom
 
 LARGE_ANSWER_ROWS = 100
 LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
@@ -45,6 +46,7 @@ class Services(Region):
     collector: Collector
     certifier: Certifier
     redis_scrubber: RedisScrubber
+    disk: DiskRoom = field(default_factory=DiskRoom)
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
     bodies: Shares = field(
         default_factory=lambda: Shares("buffered request bytes", BODIES_BYTES_MAX)

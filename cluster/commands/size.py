@@ -99,9 +99,8 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     what = what.replace("the processes of the shards", "shard CPU")  # --json keeps the old value
     say(f"First bottleneck: {what}, at {times:.1f} times the peak.")
     say(
-        f"A region may be unreachable for {found.outage_at_peak_s / 3_600:,.1f} hours at the peak"
-        f" rate, or {found.outage_at_mean_s / 3_600:,.1f} at the mean rate, before keyed writes are"
-        f" rejected. The keys then need {gigabytes(found.outage_disk_bytes)} more disk."
+        "While a region is unreachable, writes continue and their keys need"
+        f" {gigabytes(found.outage_disk_bytes_per_day)} more disk per day."
     )
 
 
