@@ -207,6 +207,7 @@ class RingAnswer(msgspec.Struct):
     pending: conditions that normally end without an operator.
     unreachable_shards: shards of this region that did not respond. Every lag is then null, and the
         other fields describe only the remaining shards.
+    disk_full_in_s: the estimated time until the disk is full; null unless it fills steadily.
     """
 
     ring: str
@@ -226,6 +227,7 @@ class RingAnswer(msgspec.Struct):
     problems: list[RingProblem] = []
     pending: list[str] = []
     unreachable_shards: list[int] = []
+    disk_full_in_s: int | None = None
 
     def diagnosed(self) -> RingAnswer:
         """Return a copy with `problems` and `pending` derived from the other fields."""
@@ -267,6 +269,9 @@ def _merged(call: Call, parts: Sequence[RingAnswer | None]) -> RingAnswer:
         ranks=_ranks_of_shards([part.ranks if part else None for part in parts]),
         finals=_most([part.finals for part in known]),
         leaving=_leaving_all([part.leaving for part in known]),
+        disk_full_in_s=min(
+            (part.disk_full_in_s for part in known if part.disk_full_in_s is not None), default=None
+        ),
         joining=list(chain(*(part.joining for part in known))),
         members=[_of_shards(name, merged.agent, parts) for name in names],
         matrix=[_worst_lag(*pair, parts) for pair in pairs],
@@ -387,6 +392,7 @@ async def show_ring(call: Call) -> RingAnswer:
         refuses={cause: refusal().detail for cause, refusal in refusals.items()},
         finals=services.certifier.status(),
         leaving=_leaving(services),
+        disk_full_in_s=services.disk.full_in_s,
         joining=[
             JoinerAnswer(each.name, each.rows_left, round(each.rows_per_s, 1))
             for each in services.peers.joiners()

@@ -19,6 +19,8 @@ AlarmName: TypeAlias = Literal[
     "writes",
     "keys_high",
     "keys_full",
+    "disk_filling",
+    "disk_low",
     "ranks",
     "removed",
     "last_to_leave",

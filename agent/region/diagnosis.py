@@ -21,9 +21,11 @@ class Problem(NamedTuple):
 
 def problems_of(ring: dict[str, Any]) -> list[Problem]:
     """List the conditions that need an operator."""
+    full_in_s = ring.get("disk_full_in_s")
+    disk = f"; the disk is full in about {full_in_s / 3_600:,.0f} hours" if full_in_s else ""
     problems = [
         Problem(
-            f"{name} is down",
+            f"{name} is down{disk}",
             "start the agent or restore connectivity; it catches up automatically. If it is"
             f" permanently lost, run 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
