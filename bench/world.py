@@ -33,6 +33,7 @@ class Scale:
     seconds: float
     population: int
     compare_with: Path | None = None  # a checkout of another version
+    backlog: int | None = None  # catch-up: this many results, on this version alone
 
 
 FULL = Scale(rounds=5, seconds=2.0, population=1_000_000)

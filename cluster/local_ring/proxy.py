@@ -15,9 +15,10 @@ import socket
 import struct
 import sys
 import termios
+from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from types import TracebackType
 from typing import Any, Self, TypeAlias
@@ -50,9 +51,11 @@ class Traffic:
     refused_bytes: int = 0  # read, or waiting to be read, and not forwarded because of a cut
     forwarded_up: int = 0
     forwarded_down: int = 0
+    forwarded_by_source: Counter[str] = field(default_factory=Counter, compare=False)  # both ways
 
-    def forward(self, direction: Direction, size: int) -> None:
-        """Count `size` forwarded bytes."""
+    def forward(self, direction: Direction, size: int, source: str) -> None:
+        """Count `size` forwarded bytes of a connection from the IP address `source`."""
+        self.forwarded_by_source[source] += size
         if direction is Direction.UP:
             self.forwarded_up += size
         else:
@@ -91,6 +94,7 @@ class Conditions:
     def __init__(self) -> None:
         self.traffic = Traffic()
         self.delay_s = 0.0
+        self.delays_s: dict[str, float] = {}  # by source, instead of `delay_s`
         self.bandwidth = Bandwidth()
         self.fuse: Fuse | None = None
 
@@ -111,12 +115,12 @@ class Conditions:
 class Connection:
     """One relayed connection with its two directions."""
 
-    def __init__(self, link: Conditions, client: End, upstream: End) -> None:
+    def __init__(self, link: Conditions, client: End, upstream: End, source: str) -> None:
         self._traffic = link.traffic
         self._writers = (client[1], upstream[1])
         self._lanes = (
-            _Lane(link, Direction.UP, client, upstream[1], self.sever),
-            _Lane(link, Direction.DOWN, upstream, client[1], self.sever),
+            _Lane(link, source, Direction.UP, client, upstream[1], self.sever),
+            _Lane(link, source, Direction.DOWN, upstream, client[1], self.sever),
         )
         self._tasks: list[asyncio.Task[None]] = []
         self._severed = False
@@ -168,12 +172,14 @@ class _Lane:
     def __init__(
         self,
         link: Conditions,
+        client_address: str,
         direction: Direction,
         source: End,
         sink: asyncio.StreamWriter,
         sever: Callable[[], None],
     ) -> None:
         self._link = link
+        self._client_address = client_address
         self._direction = direction
         self._source, self._source_writer = source
         self._sink = sink
@@ -194,7 +200,8 @@ class _Lane:
                 await self._room.wait()
             data = await self._source.read(CHUNK_BYTES)
             self._held_bytes += len(data)
-            await self._held.put((now() + self._link.delay_s, data))
+            delay_s = self._link.delays_s.get(self._client_address, self._link.delay_s)
+            await self._held.put((now() + delay_s, data))
             if not data:
                 return
 
@@ -231,7 +238,7 @@ class _Lane:
                 self._link.traffic.refused_bytes += len(data)
 
     def _forwarded(self, size: int) -> None:
-        self._link.traffic.forward(self._direction, size)
+        self._link.traffic.forward(self._direction, size, self._client_address)
         self._held_bytes -= size
         self._writing = 0
         self._room.set()
@@ -370,11 +377,17 @@ class Proxy:
     def _refuses(self, source: str) -> bool:
         return self._is_cut or source in self._cut_sources
 
-    def delay(self, seconds: float) -> None:
-        """Delay every chunk by this time in each direction; 0 ends the delay."""
+    def delay(self, seconds: float, source: str | None = None) -> None:
+        """Delay every chunk by this time in each direction; 0 ends the delay.
+
+        With `source`, this applies only to the client with that IP address.
+        """
         if not (math.isfinite(seconds) and seconds >= 0):
             raise ValueError(f"a delay is a time of 0 s or more, not {seconds!r}")
-        self._conditions.delay_s = seconds
+        if source is None:
+            self._conditions.delay_s = seconds
+        else:
+            self._conditions.delays_s[source] = seconds
 
     def throttle(self, bytes_per_s: float | None) -> None:
         """Limit the bytes a second in each direction, over all connections; None: no limit."""
@@ -436,7 +449,7 @@ class Proxy:
             await self._refuse(reader, writer)
             return
         self.traffic.connections += 1
-        connection = Connection(self._conditions, (reader, writer), upstream)
+        connection = Connection(self._conditions, (reader, writer), upstream, source)
         self._connections[connection] = source
         try:
             await connection.run()

@@ -1,0 +1,110 @@
+"""Three regions on delayed links, each with its own Valkey, running any version of the agent."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from io import BytesIO
+from pathlib import Path
+
+import aiohttp
+
+from bench import game
+from bench.replication import THIS_TREE
+from bench.usage import usage_of
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import PROBE_BOARD
+from cluster.local_ring.rank_servers import Server, start_server
+from cluster.local_ring.ring import LocalRing, RingError
+
+REGIONS = ("eu", "us", "ap")
+DELAYS_S = {("eu", "us"): 0.040, ("us", "ap"): 0.075, ("eu", "ap"): 0.120}  # one way
+UNFLUSHED_BYTES_MAX = 4096  # of a journal that holds no results
+
+
+@dataclass(frozen=True, slots=True)
+class Region:
+    """An agent's process and its Valkey."""
+
+    agent: LocalAgent
+    process: asyncio.subprocess.Process
+    valkey: Server
+
+    @property
+    def cpu_s(self) -> float:
+        """The CPU time so far of the agent, its flush process and the Valkey."""
+        usages = [usage_of(process.pid) for process in (self.process, self.valkey.process)]
+        return sum(usage.main_s + usage.children_s for usage in usages)
+
+    async def flushed(self) -> None:
+        """Wait until the journal is in SQLite, so that `cpu_s` includes that work."""
+        while game.journal_bytes(self.agent) > UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110 -- remote
+            await asyncio.sleep(game.POLL_S)
+
+
+@dataclass(frozen=True, slots=True)
+class DelayedRing:
+    """The regions in the order of REGIONS, their links, and a session for clients."""
+
+    links: LocalRing
+    regions: list[Region]
+    session: aiohttp.ClientSession
+
+
+def extract_commit(commit: str, folder: Path) -> Path:
+    """Extract the source of a commit from this checkout's history.
+
+    Raises:
+        RingError: Git or the commit is not available.
+    """
+    command = ["git", "-C", str(THIS_TREE), "archive", commit, "agent", "client", "cluster"]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise RingError(
+            f"cannot read commit {commit} from Git; pass --compare-with CHECKOUT"
+        ) from error
+    with tarfile.open(fileobj=BytesIO(archive)) as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(folder / commit)  # noqa: S202 -- this project's own history
+    return folder / commit
+
+
+@asynccontextmanager
+async def delayed_ring(folder: Path, tree: Path) -> AsyncIterator[DelayedRing]:
+    """Start the agents of a source tree, and define the match board and the probe board."""
+    async with AsyncExitStack() as stack:
+        links = LocalRing((), folder=folder / "ring", links=True, settings={"ring": {"shards": 1}})
+        await stack.enter_async_context(links)
+        regions = [await _start_region(stack, links, name, tree) for name in REGIONS]
+        for pair, delay_s in DELAYS_S.items():
+            for caller, callee in (pair, pair[::-1]):
+                links[callee].proxies[0].delay(delay_s, links[caller].source)
+        for region in regions:
+            await game.call(f"{region.agent.url}/readyz")
+        await game.call(f"{regions[0].agent.url}/v1/boards/{game.BOARD}", "PUT", game.DEFINITION)
+        await links.define([PROBE_BOARD])
+        await game.drain(*links.agents.values())
+        yield DelayedRing(links, regions, await stack.enter_async_context(aiohttp.ClientSession()))
+
+
+async def _start_region(stack: AsyncExitStack, links: LocalRing, name: str, tree: Path) -> Region:
+    valkey = await start_server(stack, links.folder.parent / name, "--save", "")
+    links.use_redis(name, valkey.url)
+    agent = await links.add(name, start=False)
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "agent", "--config", agent.config),
+        cwd=tree,
+        env={**os.environ, "PYTHONPATH": f"{tree}{os.pathsep}{tree / 'client'}"},
+        stdout=stack.enter_context(agent.log.open("wb")),
+        stderr=subprocess.STDOUT,
+    )
+    stack.push_async_callback(process.wait)
+    stack.callback(process.kill)
+    return Region(agent, process, valkey)
