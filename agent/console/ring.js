@@ -20,6 +20,7 @@ export function Ring() {
       <strong>${what}</strong>
       ${advice && html`<p>${advice}</p>`}
     </article>`)}
+    <${CatchUp} ring=${ring} />
     <${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />
     <${Agents} agents=${ring.members.filter((member) => member.status !== "removed")} />
     ${notes.length > 0 && html`<article>
@@ -42,6 +43,27 @@ function Verdict({ sentence, good, pending, seenFrom, problem, loadedAt }) {
         : html`<p>${advice} Reported by agent ${seenFrom}.</p>`}
     </div>
   </section>`;
+}
+
+function CatchUp({ ring }) {
+  const transfers = ring.members.flatMap(({ name, contact }) => [
+    [`${ring.agent} from ${name}`, contact?.fetching],
+    [`${name} from ${ring.agent}`, contact?.serving],
+  ]).filter(([, progress]) => progress);
+  if (!transfers.length) return null;
+  return html`<article>
+    <h2>Catch-up</h2>
+    ${transfers.map(([title, progress]) => html`<label key=${title}>
+      ${title}: ${progressWords(progress)}
+      <progress max="100" value=${progress.percent} />
+    </label>`)}
+  </article>`;
+}
+
+function progressWords({ percent, seconds_left: seconds, waits_for: first }) {
+  if (first) return `after ${first}`;
+  const time = seconds === null ? "remaining time unknown" : `about ${span(seconds * 1000)} remaining`;
+  return `${percent}% done, ${time}`;
 }
 
 function Regions({ links }) {

@@ -31,6 +31,7 @@ UNPACK_INLINE_BYTES_MAX = 4 * 1024
 DIRECT_CONNECT_S = 1.0
 FORWARD_S = 300.0  # before the shard's own port is tried again
 URLS_MAX = 1_024
+CONNECTIONS_MAX = 16  # per peer: probes overlap while earlier ones wait for their timeout
 
 
 class Client:
@@ -52,7 +53,7 @@ class Client:
         self._tracing = tracing
         source = (settings.source_address, 0) if settings.source_address else None
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(local_addr=source, limit_per_host=2),
+            connector=aiohttp.TCPConnector(local_addr=source, limit_per_host=CONNECTIONS_MAX),
             skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding"),
             auto_decompress=False,
             trust_env=False,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import replace
 
 import structlog
 
-from agent.errors import DamagedCell, ExchangeRefused
+from agent.errors import DamagedCell, ExchangeRefused, TallyringError
 from agent.gossip import wire
 from agent.gossip.client import Client, unpack_reply
 from agent.gossip.frame import Call, Kind, pack_call
@@ -17,7 +18,9 @@ from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
 from agent.replica import exchange
 from agent.replica.admission import CopyRuns, Removed, check_process, consequence_of
-from agent.replica.exchange import ChunkLimits, PeerView, Reply, Request
+from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
+from agent.replica.exchange import Chunk, ChunkLimits, PeerView, Reply, Request
+from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.replica.ring_changes import RetireIncarnation
 
@@ -52,57 +55,112 @@ class ExchangeClient:
         while True:
             before = self._progress(link)
             request, reply = await self._round(link)
-            pulled = reply.chunk is not None and reply.chunk.head
             pushed = request.push is not None and request.push.head
-            if pulled and pushed:
+            if reply.head and pushed:
                 self._compare(link, request, reply)
+                return False
+            pulled = reply.head or bool(reply.chunks and self._awaited(link))
+            if pulled and not link.ahead and (pushed or loop.time() < link.pulls_until):
                 return False
             if loop.time() > ends:
                 return True
-            if self._progress(link) == before:
+            if not link.ahead and self._progress(link) == before:
                 return False  # no progress: the push was ignored, say
 
-    async def _round(self, link: PeerConnection) -> tuple[Request, Reply]:
-        """Send one request and merge its reply."""
+    async def probe(self, link: PeerConnection) -> None:
+        """Test the connection with a request that moves no rows.
+
+        Raises:
+            ExchangeRefused: the peer could not be reached, or refused.
+        """
         peers = self._peers
-        began_ms = peers.clock.monotonic_ms()
-        request, reply = await self._ask(link)
-        took_ms = peers.clock.monotonic_ms() - began_ms
-        link.name = link.name or reply.sender.agent
-        offset_ms = peers.heard_clock(reply.sender.agent, reply.now_ms, took_ms)
-        if abs(offset_ms) > CLOCK_OFF_MS >= abs(link.clock_offset_ms or 0):
-            logger.warning("peer_clock_differs", peer=link.name, peer_minus_agent_ms=offset_ms)
-        link.clock_offset_ms = offset_ms
+        request = exchange.build_probe(peers.me(), peers.view(link.log))
+        body = wire.pack_request(replace(request, alarms=peers.region_alarms()))
+        call = Call(Kind.EXCHANGE, peers.config.ring.name, peers.next_number(), peers.me(), body)
+        await self._client.call(link, peers.secrets.current(), pack_call(call))
+
+    async def _round(self, link: PeerConnection) -> tuple[Request, Reply]:
+        """Send one request. Its reply is merged now, or within a backlog during the next round."""
+        peers, waits_for = self._peers, self._awaited(link)
+        request, reply = await self._ask_while_merging(link, 0 if waits_for else link.chunks)
         link.exchanges += 1
         view = peers.heard_reply(link, request, reply)
         await peers.check_reader(link.name, reply.cursor)
-        if reply.chunk is not None:
-            vv = exchange.vector_of(reply, view)
-            await peers.queue.submit(Merge(link.name, reply.chunk, vv, peers.now_ms()))
-            if reply.chunk.head and vv is not None:
-                link.log_read = link.log
-        sent, received = len(exchange.rows_in(request.push)), len(exchange.rows_in(reply.chunk))
+        vv, now_ms = exchange.vector_of(reply, view), peers.now_ms()
+        merges = [Merge(link.name, chunk, vv, now_ms, reply.sender) for chunk in reply.chunks]
+        if reads_ahead(request, reply, self._read_to(link)):
+            link.ahead = merges
+        else:
+            await self._merge(link, merges, waits_for)
+        sent = len(exchange.rows_in(request.push))
+        received = sum(len(chunk.rows) for chunk in reply.chunks)
         logger.debug("exchange_made", peer=link.name, rows_sent=sent, rows_received=received)
         return request, reply
 
-    def _progress(self, link: PeerConnection) -> tuple[int | None, PeerView]:
-        """What a round can change: how far the peer's log is read, and what is known of it."""
-        reading = self._peers.state.cursors.get(link.log)
-        return None if reading is None else reading.lsn, self._peers.view(link.log)
+    def _awaited(self, link: PeerConnection) -> str:
+        """The peer whose backlog is read before this one's; empty if none."""
+        transfers = {each.name: each.receiving for each in self._peers.links.values()}
+        return awaited_peer(link.receiving, transfers, asyncio.get_running_loop().time())
 
-    async def _ask(self, link: PeerConnection) -> tuple[Request, Reply]:
-        """Send one request; its reply is of the expected agent."""
-        zones = self._unsent_zones(link)
-        request, payload = await self._request(link, zones)
+    async def _ask_while_merging(self, link: PeerConnection, chunks: int) -> tuple[Request, Reply]:
+        ahead, link.ahead = link.ahead, ()
+        if not ahead:
+            return await self._ask(link, chunks, None)
         try:
-            frame = await self._client.call(link, self._peers.secrets.current(), payload)
+            async with asyncio.TaskGroup() as tasks:
+                asking = tasks.create_task(self._ask(link, chunks, ahead[-1].chunk))
+                await self._merge(link, ahead)
+        except* TallyringError as errors:
+            raise errors.exceptions[0] from None
+        return asking.result()
+
+    async def _merge(
+        self, link: PeerConnection, merges: Sequence[Merge], waits_for: str = ""
+    ) -> None:
+        """Commit chunks in order, one at a time, so that local writes get their turns between."""
+        for merge in merges:
+            answer = (await self._peers.queue.submit(merge)).answer
+            if not (isinstance(answer, Merged) and answer.joined):
+                return
+            link.receiving.advance(merge.chunk, asyncio.get_running_loop().time(), waits_for)
+            if merge.chunk.head and merge.vv is not None:
+                link.log_read = link.log
+                for other in self._peers.links.values():
+                    if other.receiving.waits_for == link.name:
+                        other.due.set()
+
+    def _read_to(self, link: PeerConnection) -> int | None:
+        reading = self._peers.state.cursors.get(link.log)
+        return None if reading is None else reading.lsn
+
+    def _progress(self, link: PeerConnection) -> tuple[int | None, int | None, PeerView]:
+        """What a round can change: what is read and unread of the peer's log, and its view."""
+        return self._read_to(link), link.rows_left, self._peers.view(link.log)
+
+    async def _ask(
+        self, link: PeerConnection, chunks: int, after: Chunk | None
+    ) -> tuple[Request, Reply]:
+        """Send one request; its reply is of the expected agent."""
+        peers, zones = self._peers, self._unsent_zones(link)
+        began_ms = peers.clock.monotonic_ms()
+        request, payload = await self._request(link, zones, chunks, after)
+        try:
+            frame = await self._client.call(link, peers.secrets.current(), payload)
         except ExchangeRefused as error:
             await self._take_consequence(error)
             raise
         reply = await unpack_reply(frame)
         self._check_sender(link, reply)
+        took_ms = peers.clock.monotonic_ms() - began_ms
         if zones is not None or link.boot != reply.sender.boot:
             link.boot, link.zones_sent = reply.sender.boot, zones
+        link.name = link.name or reply.sender.agent
+        offset_ms = peers.heard_clock(reply.sender.agent, reply.now_ms, took_ms)
+        if abs(offset_ms) > CLOCK_OFF_MS >= abs(link.clock_offset_ms or 0):
+            logger.warning("peer_clock_differs", peer=link.name, peer_minus_agent_ms=offset_ms)
+        link.clock_offset_ms = offset_ms
+        timeout_s = peers.config.gossip.request_timeout_s
+        link.chunks = next_chunks(request, reply, took_ms / 1_000, timeout_s)
         return request, reply
 
     def _unsent_zones(self, link: PeerConnection) -> ZoneReport | None:
@@ -129,7 +187,7 @@ class ExchangeClient:
                 peers.met_copy(inc, url)
 
     async def _request(
-        self, link: PeerConnection, zones: ZoneReport | None
+        self, link: PeerConnection, zones: ZoneReport | None, chunks: int, after: Chunk | None
     ) -> tuple[Request, bytes]:
         peers = self._peers
         me, view, times = peers.me(), peers.view(link.log), peers.state.times_at(peers.now_ms())
@@ -139,7 +197,9 @@ class ExchangeClient:
             view = replace(view, vv=None)  # nothing is pushed without the peer's vector
 
         def build(snapshot: exchange.LogSnapshot, view: PeerView = view) -> tuple[Request, bytes]:
-            request = exchange.build_request(snapshot, me, link.log, view, times, self._limits)
+            request = exchange.build_request(
+                snapshot, me, link.log, view, times, self._limits, chunks, after
+            )
             request = replace(request, root=0 if dropping else request.root, alarms=alarms)
             body = wire.pack_request(request, zones)
             return request, pack_call(Call(Kind.EXCHANGE, ring, number, me, body))
@@ -154,7 +214,7 @@ class ExchangeClient:
 
     def _compare(self, link: PeerConnection, request: Request, reply: Reply) -> None:
         """Count exchanges after which both claim the same writes and hold other cells."""
-        quiet = not exchange.rows_in(request.push) and not exchange.rows_in(reply.chunk)
+        quiet = not exchange.rows_in(request.push) and not any(each.rows for each in reply.chunks)
         if quiet and exchange.diverged(request, reply):
             link.diverged += 1
         elif quiet or request.digest == reply.digest:

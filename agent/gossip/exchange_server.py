@@ -139,7 +139,7 @@ class ExchangeServer:
         push = exchange.push_to_join(request, peers.me())
         if push is not None:
             vv = exchange.vector_of(request, view)
-            await peers.queue.submit(Merge(name, push, vv, peers.now_ms()))
+            await peers.queue.submit(Merge(name, push, vv, peers.now_ms(), request.sender))
         me, machine_ms = peers.me(), peers.clock.machine_ms()
         times, behind = peers.state.times_at(peers.now_ms()), peers.behind()
         dropping = peers.dropping()
@@ -156,10 +156,14 @@ class ExchangeServer:
         link = peers.link_of(name)
         if link is not None:
             now_s = asyncio.get_running_loop().time()
-            link.succeeded(now_s, peers.now_ms())
-            if reply.chunk is not None:
-                link.pulled(reply.chunk, now_s)
-        sent, received = len(exchange.rows_in(reply.chunk)), len(exchange.rows_in(push))
+            link.reachable.set()
+            if not exchange.is_probe(request):
+                link.succeeded(now_s, peers.now_ms())
+            if reply.chunks:
+                link.pulled(request, reply, now_s)
+            if push is not None and not push.head:
+                link.due.set()  # pulling a backlog is faster, and stops the pushes
+        sent, received = sum(len(each.rows) for each in reply.chunks), len(exchange.rows_in(push))
         logger.debug("exchange_answered", peer=name, rows_sent=sent, rows_received=received)
         return payload
 

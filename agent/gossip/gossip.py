@@ -182,6 +182,8 @@ class Gossip:
                 if error.reason == "self" and error.proven:
                     await self._seeds.reached_self(link.url)
                 self._failed(link, error)
+                if error.reason in schedule.PROBED_ERRORS:
+                    await self._wait_until_reachable(link)
             except DamagedCell as error:
                 self._peers.found_damage(error.key)
                 self._failed(link, error)
@@ -189,6 +191,41 @@ class Gossip:
                 self._failed(link, error, answered=True)
             except TallyringError as error:
                 self._failed(link, error)
+
+    async def _wait_until_reachable(self, link: PeerConnection) -> None:
+        """Probe a peer until it responds or calls. A probe does not wait for the previous one.
+
+        After an outage, exchanges resume at once. If only they fail, their backoff continues.
+        """
+        failures = link.failures
+        every_s = min(schedule.PROBE_S, self._settings.backoff_max_s)
+        probes: set[asyncio.Task[None]] = set()
+        link.reachable.clear()
+        async with asyncio.TaskGroup() as tasks:
+            while not await is_set_within(link.reachable, schedule.jittered(every_s, self._random)):
+                probes.add(probe := tasks.create_task(self._probe(link)))
+                probe.add_done_callback(probes.discard)
+            was_hanging = len(probes) > 1
+            for probe in probes:
+                probe.cancel()
+        now = asyncio.get_running_loop().time()
+        if link.failures > failures or was_hanging:
+            link.failures_in_a_row, link.not_before = min(link.failures_in_a_row, 1), now
+            # The peer is about to pull: a push would duplicate its first chunk.
+            link.pulls_until = max(link.pulls_until, now + min(every_s, self._settings.interval_s))
+        if link.not_before <= now:
+            link.due.set()
+        else:
+            link.due.clear()
+
+    async def _probe(self, link: PeerConnection) -> None:
+        try:
+            await self._calling.probe(link)
+        except ExchangeRefused as error:
+            if error.reason in schedule.PROBED_ERRORS:
+                self._failed(link, error)
+                return
+        link.reachable.set()
 
     def _failed(
         self, link: PeerConnection, error: TallyringError, *, answered: bool = False

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from agent.errors import ExchangeRefused, TallyringError
 from agent.gossip.peer_call import Endpoint
 from agent.gossip.zone_check import ZoneReport
-from agent.replica.exchange import Boot, Chunk, Cursor
+from agent.replica.catch_up import Progress, Transfer
+from agent.replica.exchange import Boot, Cursor, Reply, Request
+from agent.replica.received import Merge
 
 SUSPECT_S = 5.0
 DOWN_S = 30.0
 DIVERGED_TIMES = 3  # in a row: a write in flight can make states differ once
 PULLING_S = 5.0  # how long a peer that pulls a backlog is expected to continue
-PACE_S = 5.0  # a rate is of the last so many seconds
-PACE_LEAST_S = 0.05  # and of so many at the least
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +50,13 @@ class PeerConnection(Endpoint):
     logged_error: why calls fail, as it was logged last; empty once one succeeded again.
     knows_removal: whether it has refused this agent as a removed one.
     log_read: the log that I have read to the end since this process began.
-    rows_left: how many entries of its log are unread; None before its first chunk.
     rows_behind: how many of my log entries it has not confirmed; None if unknown.
     cursor: how far I have read its log; None before its first chunk. Both are as of the last
         `Peers.status`.
     clock_offset_ms: its clock minus mine, by the last exchange.
-    pace: where I was in its log in the last seconds while I catch up: (time, lsn), oldest first.
+    receiving, sending: my progress through its log, and its progress through mine.
+    chunks, ahead: how many chunks to request next, and those to merge during that request.
+    reachable: set when it calls, or responds to a probe.
     pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
     """
 
@@ -69,10 +69,13 @@ class PeerConnection(Endpoint):
     zones_sent: ZoneReport | None = None
     diverged: int = 0
     log_read: int = 0
-    rows_left: int | None = None
     rows_behind: int | None = None
     cursor: Cursor | None = None
-    pace: deque[tuple[float, int]] = field(default_factory=deque)
+    receiving: Transfer = field(default_factory=Transfer)
+    sending: Transfer = field(default_factory=Transfer)
+    chunks: int = 1
+    ahead: Sequence[Merge] = ()
+    reachable: asyncio.Event = field(default_factory=asyncio.Event)
     pulled_from: int = 0
     pulls_until: float = 0.0
     due: asyncio.Event = field(default_factory=asyncio.Event)
@@ -109,36 +112,35 @@ class PeerConnection(Endpoint):
         silent_s = now - (self.began if self.last_success is None else self.last_success)
         return "down" if silent_s > DOWN_S else "suspect" if silent_s > SUSPECT_S else "ok"
 
-    def pulled(self, chunk: Chunk, now: float) -> None:
-        """Note a chunk of my log that it has pulled.
+    def pulled(self, request: Request, reply: Reply, now: float) -> None:
+        """Note the chunks of my log that it has pulled.
 
-        While it advances through a backlog, a push would only send each chunk a second time.
+        While it advances through a backlog, or reads that from another agent first, a push would
+        only send each chunk a second time.
         """
-        advances = not chunk.head and chunk.start > self.pulled_from
-        self.pulled_from, self.pulls_until = chunk.start, now + PULLING_S if advances else 0.0
+        start = reply.chunks[0].start
+        if reply.head:
+            self.pulls_until = 0.0
+        elif request.chunks != 1 or start > self.pulled_from:
+            self.pulls_until = now + PULLING_S
+        self.pulled_from = start
+        if request.chunks or reply.head:
+            self.sending.advance(replace(reply.chunks[-1], start=start), now)
 
-    def read(self, chunk: Chunk, now: float) -> None:
-        """Note how much of its log is left, and how fast it is read."""
-        if chunk.head:
-            self.rows_left = 0
-            self.pace.clear()
-            return
-        if not self.pace or chunk.start < self.pace[-1][1]:  # it begins, or another log does
-            self.pace.clear()
-            self.pace.append((now, chunk.start))
-        self.pace.append((now, chunk.to))
-        while len(self.pace) > 2 and now - self.pace[1][0] > PACE_S:
-            self.pace.popleft()
-        self.rows_left = max(0, chunk.newest - chunk.to)
+    @property
+    def rows_left(self) -> int | None:
+        """How many entries of its log are unread; None before its first chunk."""
+        return self.receiving.left
 
     @property
     def rows_per_s(self) -> float:
         """Entries of its log read per second in the last seconds; 0 at its head."""
-        if not self.pace:
-            return 0.0
-        (since, low), (_, high) = self.pace[0], self.pace[-1]
+        return self.receiving.rows_per_s(asyncio.get_running_loop().time())
+
+    def progress(self) -> tuple[Progress | None, Progress | None]:
+        """My catch-up from it, and its catch-up from me; None where there is none."""
         now = asyncio.get_running_loop().time()
-        return (high - low) / max(now - since, PACE_LEAST_S)
+        return self.receiving.progress(now), self.sending.progress(now)
 
     def reached(self, now: float, now_ms: int) -> None:
         """Note that the peer has answered."""
@@ -156,6 +158,8 @@ class PeerConnection(Endpoint):
         self.last_error_code = error.reason if isinstance(error, ExchangeRefused) else ""
         if self.last_error_code == "removed":
             self.knows_removal = True
+        self.receiving.interrupt()
+        self.chunks, self.ahead = 1, ()
         self.failures += 1
         self.failures_in_a_row += 1
         self.last_error = str(error)

@@ -198,10 +198,8 @@ class Peers:
         self._met(reply.sender)
         log = reply.sender.log
         link.log = log
-        if reply.chunk is not None:
-            link.read(reply.chunk, asyncio.get_running_loop().time())
-        if reply.chunk is not None and reply.chunk.head:
-            link.times, link.behind = reply.chunk.times or {}, reply.behind or {}
+        if reply.head:
+            link.times, link.behind = reply.chunks[-1].times or {}, reply.behind or {}
             link.told_ms = self.now_ms()
         return self._keep(log, heard_reply(self.view(log), request, reply))
 

@@ -9,6 +9,10 @@ from typing import TypeVar
 Peer = TypeVar("Peer")
 JITTER = 0.2
 BACKOFF_FIRST_S = 1.0
+PROBE_S = 0.8  # with jitter, less than a second
+# Failures of the network, or of a proxy in front of the peer. After the others the peer is known to
+# be reachable, so a probe would tell nothing.
+PROBED_ERRORS = frozenset({"unreachable", "refused"})
 PARTIAL_FANOUT_STALEST = 1
 PARTIAL_FANOUT_RANDOM = 2
 

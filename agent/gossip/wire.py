@@ -6,7 +6,9 @@
     request = [digest, base, vv, known, cursor, push, to_boot, root]
               | alarms     at the end, where there are some: [sentence, ...]
               | zones      after alarms, when new to the peer: [period, [[zone, checksum], ...]]
+              | chunks     after zones or nil, unless it is 1
     reply   = [sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind]
+              | more       at the end, where the request allowed it: [chunk, ...]
     vv      = [inc, seq, inc, seq, ...]: with a base only what is new since it
     cursor  = [log, lsn]     to_boot = [number, nonce]
     times   = [agent, ms, agent, ms, ...]            behind = [agent, rows, agent, rows, ...]
@@ -82,6 +84,8 @@ def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]
         request.to_boot,
         request.root,
     ]
+    if request.chunks != 1:
+        return [*parts, list(request.alarms), zones, request.chunks]
     if zones is not None:
         return [*parts, list(request.alarms), zones]
     return [*parts, list(request.alarms)] if request.alarms else parts
@@ -105,6 +109,7 @@ def read_request(call: Call) -> Request:
         to_boot=None if to_boot is None else read_boot(array(to_boot, "to_boot", 2)),
         root=integer(root, "root", INT64_MIN),
         alarms=_read_alarms(call.body[8]) if len(call.body) > 8 else (),
+        chunks=integer(call.body[10], "chunks", 0) if len(call.body) > 10 else 1,
     )
 
 
@@ -131,6 +136,7 @@ def pack_reply(reply: Reply) -> bytes:
             reply.need_vv,
             reply.root,
             None if reply.behind is None else _pairs(reply.behind),
+            *([[*map(_chunk, reply.more)]] if reply.more else ()),
         ]
     )
 
@@ -141,8 +147,11 @@ def unpack_reply(parts: Frame) -> Reply:
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
     """
-    fields = array(unpack(parts), "reply", 10)
-    sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind = fields
+    fields = array(unpack(parts), "reply")
+    sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind = array(
+        fields, "reply", 10
+    )
+    more = fields[10] if len(fields) > 10 and type(fields[10]) is tuple else ()
     who = read_sender(sender)
     return Reply(
         sender=who,
@@ -155,6 +164,7 @@ def unpack_reply(parts: Frame) -> Reply:
         need_vv=boolean(need_vv, "need_vv"),
         root=integer(root, "root", INT64_MIN),
         behind=None if behind is None else _read_times(behind),
+        more=tuple(_read_chunk(each, who.log) for each in more),
     )
 
 

@@ -13,7 +13,12 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple, Protocol, TypeAlias
 
 from agent.crdt.cell import Row
-from agent.limits import CHUNK_SCANNED_ROWS_MAX, COMMITS_MAX
+from agent.limits import CHUNK_SCANNED_ROWS_MAX, COMMITS_MAX, PEER_MESSAGE_BYTES_MAX
+from agent.replica.implied import SentRecords
+from agent.replica.log_stamps import LogStamps
+
+CHUNKS_MAX = 8  # of one reply
+REPLY_ROW_BYTES_MAX = PEER_MESSAGE_BYTES_MAX // 2  # of a reply with several chunks
 
 VersionVector: TypeAlias = Mapping[int, int]
 """incarnation -> seq: every write up to it is included in the state."""
@@ -85,11 +90,14 @@ class Request:
     digest, vv: the caller's durable version vector; `vv` is None where the peer has it already.
     base: empty, or the digest of a vector that the peer has: `vv` is then what is new since.
     known: the digest of the peer's vector that the caller has; empty without one.
-    cursor: the caller's cursor on the peer's log; None before the first chunk.
+    cursor: where to continue in the peer's log; None before the first chunk. It may be ahead of
+        the durable cursor, so it acknowledges nothing.
     push: the caller's own changes; None while it does not know the peer's process and vector.
     to_boot: the process for which `push` was filtered.
     root: the fingerprint of all of the caller's cells; 0 while cells are being deleted.
     alarms: what is wrong with the service of the caller's region, as sentences.
+    chunks: how many consecutive chunks the reply may have. With 0 its chunk has no rows, and only
+        reports the backlog. Older agents always send one.
     whole: the caller's whole vector, for its own use; not sent.
     """
 
@@ -103,6 +111,7 @@ class Request:
     root: int = 0
     base: bytes = b""
     alarms: Sequence[str] = ()
+    chunks: int = 1
     whole: VersionVector | None = field(default=None, compare=False)
 
 
@@ -116,6 +125,7 @@ class Reply:
     cursor: the answerer's cursor on the caller's log, after the push.
     now_ms: the answerer's clock.
     behind: by agent, how many entries of the answerer's log it has not confirmed; at head only.
+    more: the chunks that follow `chunk`, if the request allowed several.
     """
 
     sender: Sender
@@ -128,12 +138,23 @@ class Reply:
     root: int = 0
     base: bytes = b""
     behind: Mapping[str, int] | None = None
+    more: tuple[Chunk, ...] = ()
     whole: VersionVector | None = field(default=None, compare=False)
+
+    @property
+    def chunks(self) -> tuple[Chunk, ...]:
+        """All chunks, in log order."""
+        return () if self.chunk is None else (self.chunk, *self.more)
+
+    @property
+    def head(self) -> bool:
+        """Whether the chunks reach the head of the log."""
+        return self.chunk is not None and self.chunks[-1].head
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkLimits:
-    """The limits of one chunk; it always has at least one row.
+    """The limits of one chunk; it has at least one row, unless `rows_max` is 0.
 
     rows_max: bounds how long the receiver's writer is busy with one chunk.
     bytes_max: bounds a message; of the rows as packed, before compression.
@@ -159,6 +180,10 @@ class LogSnapshot(Protocol):
     @property
     def root(self) -> int:
         """The fingerprint of all cells (agent/crdt/fingerprint.py)."""
+
+    @property
+    def stamps(self) -> LogStamps:
+        """The newest stamps in the spans of the log."""
 
     def read_to(self, log: int) -> int | None:
         """How far a peer's log was read; None if not at all."""
@@ -197,28 +222,31 @@ def build_chunk(
     covered: VersionVector,
     times: Times,
     limits: ChunkLimits,
+    records: SentRecords | None = None,
 ) -> Chunk:
     """The next chunk of this agent's log for a reader at `start` that covers `covered`.
 
     `times` must be no later than the snapshot. Everything in the chunk is of one snapshot.
+    `records` are those of the preceding chunks in the same message.
     """
     rows: list[Row] = []
-    size, to, head, scanned = 0, start, True, 0
-    for lsn, row in snapshot.news_after(start, limits.scanned_max):
-        scanned += 1
-        if row is not None and row.seq > covered.get(row.inc, 0):
-            size += row_bytes(row)
-            if rows and (len(rows) == limits.rows_max or size > limits.bytes_max):
-                head = False
+    records = records or SentRecords()
+    newest, size, unscanned = snapshot.newest_lsn, 0, limits.scanned_max
+    for low, high in snapshot.stamps.uncovered(start, newest, covered, limits.scanned_max):
+        to = low
+        for lsn, row in snapshot.news_after(low, min(high - low, unscanned)):
+            if lsn > high:
                 break
-            rows.append(row)
-        to = lsn
-    newest = snapshot.newest_lsn
-    if head and scanned == limits.scanned_max and to < newest:
-        head = False
-    if head:
-        return Chunk(log, start, max(newest, start), True, tuple(rows), times)
-    return Chunk(log, start, to, False, tuple(rows), newest=newest)
+            if row is not None and row.seq > covered.get(row.inc, 0) and not records.imply(row):
+                size += row_bytes(row)
+                if len(rows) == limits.rows_max or (rows and size > limits.bytes_max):
+                    return Chunk(log, start, to, False, tuple(rows), newest=newest)
+                rows.append(row)
+                records.add(row)
+            to, unscanned = lsn, unscanned - 1
+        if not unscanned and to < newest:
+            return Chunk(log, start, to, False, tuple(rows), newest=newest)
+    return Chunk(log, start, max(newest, start), True, tuple(rows), times)
 
 
 def contiguous(chunk: Chunk, read_to: int | None) -> bool:
@@ -346,8 +374,17 @@ def build_request(
     view: PeerView,
     times: Times,
     limits: ChunkLimits,
+    chunks: int = 1,
+    after: Chunk | None = None,
 ) -> Request:
-    """The request to a peer. `view`: what is known of it; `peer_log`: its log, 0 while unknown."""
+    """The request to a peer.
+
+    Args:
+        peer_log, view: its log, 0 while unknown, and what is known of it.
+        chunks: how many to request.
+        after: its last chunk that was received but is not committed yet. Should that fail, the
+            reply lies behind a gap and is ignored (rule P).
+    """
     vv = snapshot.vv
     digest = vv_digest(vv)
     push = None
@@ -356,6 +393,8 @@ def build_request(
         push = build_chunk(snapshot, me.log, start, view.vv, times, limits)
     base, news = _news(vv, view.sent)
     read_to = snapshot.read_to(peer_log)
+    if after is not None and after.log == peer_log:
+        read_to = advanced(after, read_to)
     return Request(
         sender=me,
         digest=digest,
@@ -366,8 +405,19 @@ def build_request(
         to_boot=view.boot,
         root=snapshot.root,
         base=b"" if base == digest else base,
+        chunks=chunks,
         whole=vv,
     )
+
+
+def build_probe(me: Sender, view: PeerView) -> Request:
+    """A request without a vector or rows, to which every version replies without rows."""
+    return Request(me, digest=b"", vv=None, known=view.digest, cursor=None)
+
+
+def is_probe(request: Request) -> bool:
+    """Whether a request only tests the connection."""
+    return not request.digest
 
 
 def push_to_join(request: Request, me: Sender) -> Chunk | None:
@@ -410,8 +460,15 @@ def build_reply(
     start = 0
     if request.cursor is not None and request.cursor.log == me.log:
         start = request.cursor.lsn
-    chunk = build_chunk(snapshot, me.log, start, covered, times, limits)
-    return replace(reply, chunk=chunk, behind=behind if chunk.head else None)
+    if not request.chunks:
+        limits = replace(limits, rows_max=0)
+    count = min(request.chunks, CHUNKS_MAX, REPLY_ROW_BYTES_MAX // limits.bytes_max)
+    records = SentRecords()
+    chunks = [build_chunk(snapshot, me.log, start, covered, times, limits, records)]
+    while len(chunks) < count and not chunks[-1].head:
+        chunks.append(build_chunk(snapshot, me.log, chunks[-1].to, covered, times, limits, records))
+    behind = behind if chunks[-1].head else None
+    return replace(reply, chunk=chunks[0], more=tuple(chunks[1:]), behind=behind)
 
 
 def diverged(request: Request, reply: Reply) -> bool:

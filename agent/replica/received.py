@@ -14,7 +14,7 @@ from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, is_of_key, slot_
 from agent.crdt.space import BANS_SPACE, is_own
 from agent.limits import CLOCK_OFF_MS, COMMITS_MAX
 from agent.replica import exchange
-from agent.replica.exchange import Chunk, Reading, Times, VersionVector
+from agent.replica.exchange import Chunk, Reading, Sender, Times, VersionVector
 from agent.replica.join import ImpliedCounters, Join
 from agent.replica.membership import Cause
 from agent.replica.operation import Merged, Operation, StoreOperation
@@ -63,12 +63,14 @@ class Merge(_FromPeer):
     """A peer's chunk, and the version vector that it lets this agent claim if it reached the head.
 
     now_ms: by this agent's physical clock, as the chunk's times are; 0: that of the batch.
+    sender: the process that sent it, which may have been fenced while the chunk waited (rule Z).
     """
 
     peer: str
     chunk: Chunk
     vv: VersionVector | None
     now_ms: int = 0
+    sender: Sender | None = None
     counters: ImpliedCounters = field(default_factory=ImpliedCounters, compare=False, repr=False)
 
     @property
@@ -97,6 +99,8 @@ class Merge(_FromPeer):
         reading = state.cursors.get(chunk.log)
         read_to = None if reading is None else reading.lsn
         if state.ring.was_removed(self.peer) or not exchange.contiguous(chunk, read_to):
+            return Merged(False, 0)
+        if self.sender and self.sender.boot < state.fences.get(self.sender.inc, self.sender.boot):
             return Merged(False, 0)
         if self._is_duplicate(state):
             return Merged(True, 0)

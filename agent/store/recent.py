@@ -22,6 +22,7 @@ if TYPE_CHECKING:  # these load the scoring rules, which flushes and backups do 
     from agent.replica.state import Outcome, State
 
 ROWS_MAX = 24_000  # about 10 MiB of counters, or half a second at full load
+SHORT_ROWS = 1_000
 BATCHES_MAX = 512  # bounds the copy that each commit makes
 
 
@@ -88,10 +89,11 @@ class Recent(NamedTuple):
     def news_after(self, lsn: int, limit: int) -> list[tuple[int, Row | None]] | None:
         """Return up to `limit` log entries above `lsn` for a peer, or None as `since` does.
 
-        Superseded rows and counters that a record implies are None.
+        Superseded rows and counters that a record implies are None. Finding the superseded ones
+        takes a pass to the head, so a short range far below it is left to the memtables too.
         """
         batches = self.since(lsn)
-        if batches is None:
+        if batches is None or (batches and batches[-1].end - lsn > 4 * limit + SHORT_ROWS):
             return None
         newer: set[Key] = set()
         rows: list[Row | None] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from agent.region.diagnosis import GONE, is_new, ranks_of
+from agent.region.diagnosis import GONE, is_new, progress_of, ranks_of
 from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.terminal import Table, lag_text, plural, safe
 
@@ -185,7 +185,11 @@ def _of_member(member: dict[str, Any]) -> list[str]:
     name, contact = safe(member["name"]), member["contact"] or {}
     lines = []
     if contact.get("rows_left"):
-        lines.append(f"{name}: {_left(contact)} to read")
+        lines.append(
+            f"{name}: {_left(contact)} to read{safe(progress_of(contact.get('fetching')))}"
+        )
+    if contact.get("serving"):
+        lines.append(f"{name}: catching up{progress_of(contact['serving'])}")
     if member["unconfirmed"]:
         who = ", ".join(map(safe, member["unconfirmed"]))
         lines.append(f"{name}: its status is not confirmed by {who}")

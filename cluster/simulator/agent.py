@@ -6,7 +6,7 @@ the protocol can be left out (cluster/simulator/rules.py) to show that the simul
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from random import Random
@@ -27,6 +27,7 @@ from agent.replica.admission import (
     gives_way,
     is_copy,
 )
+from agent.replica.catch_up import Transfer, awaited_peer, next_chunks, reads_ahead
 from agent.replica.departure import Departure, Phase, current, next_phase, removing
 from agent.replica.exchange import NO_BOOT, Boot, Chunk, Cursor, PeerView, Reply, Request, Sender
 from agent.replica.membership import Cause, Confirmation
@@ -43,6 +44,7 @@ from cluster.simulator.following import Certifying
 from cluster.simulator.script import Settings
 
 Answered: TypeAlias = Reply | ExchangeRefused
+ROUND_TRIP_S, TIMEOUT_S = 1.0, 10.0  # assumed, so that replies have 1, 2, 5 or 8 chunks
 
 
 class SimulatedAgent:
@@ -78,6 +80,9 @@ class SimulatedAgent:
         self._numbers = count(1)
         self._random = Random(chance)
         self._waiting: list[Operation] = []
+        self._transfers: defaultdict[str, Transfer] = defaultdict(Transfer)  # by URL
+        self._chunks: dict[int, int] = {}
+        self._ahead: dict[int, list[Merge]] = {}
         self._departure: Departure | None = None
         self._know_removal: set[int] = set()
         self.committer = Committer(disk, self.new_identity)
@@ -246,13 +251,21 @@ class SimulatedAgent:
     def ask(self, place: int, now_ms: int) -> Request | None:
         """Build a request to a place; None where a damaged cell prevents it."""
         log, times = self._logs.get(place, 0), self.state.times_at(now_ms)
+        chunks = 0 if self._awaited(place, now_ms) else self._chunks.get(place, 1)
+        after = self._ahead[place][-1].chunk if place in self._ahead else None
+        self._seen["backlog deferred"] += not chunks
+        self._seen["read ahead"] += after is not None
+        view, limits = self._view_at(place), self._settings.limits
         try:
             return exchange.build_request(
-                self.snapshot(), self.me, log, self._view_at(place), times, self._settings.limits
+                self.snapshot(), self.me, log, view, times, limits, chunks, after
             )
         except DamagedCell as error:
             self.damaged.add(error.key)
             return None
+
+    def _awaited(self, place: int, now_ms: int) -> str:
+        return awaited_peer(self._transfers[url_of(place)], self._transfers, now_ms / 1_000)
 
     def hear(self, request: Request, now_ms: int) -> None:
         """Take a request: what it tells of the caller, and the changes that it pushes."""
@@ -262,7 +275,9 @@ class SimulatedAgent:
         push = self.pushed(request)
         if push is not None:
             self._waiting.append(
-                self._merge(request.sender.agent, push, exchange.vector_of(request, view))
+                self._merge(
+                    request.sender.agent, push, exchange.vector_of(request, view), request.sender
+                )
             )
             self.run([], now_ms)
         elif request.push is not None:
@@ -283,14 +298,16 @@ class SimulatedAgent:
         self.views[log] = exchange.answered(view, reply)
         if reply.need_vv:
             self._seen["vector asked for"] += 1
-        if reply.chunk is not None and not reply.chunk.head:
+        if reply.chunks and not reply.head:
             self._seen["transfer cut"] += 1
         return reply
 
     def conclude(
         self, place: int, request: Request, reply: Reply, now_ms: int, *, waits: bool
     ) -> bool:
-        """Take a reply in; its chunk is joined now, or (`waits`) with the next batch.
+        """Take a reply in; its chunks are joined now, or (`waits`) with the next batch.
+
+        Within a backlog they wait for the next reply instead, which a crash or fence may precede.
 
         False for a reply of a process that is over: it is dropped.
         """
@@ -308,10 +325,20 @@ class SimulatedAgent:
         if reply.chunk is None:
             return True
         vv = exchange.vector_of(reply, view)
-        self._waiting.append(self._merge(sender.agent, reply.chunk, vv))
-        if not waits:
-            self.run([], now_ms)
-            if reply.chunk.head and vv is not None:
+        merges = [self._merge(sender.agent, chunk, vv, sender) for chunk in reply.chunks]
+        self._waiting += self._ahead.pop(place, ())
+        self._chunks[place] = next_chunks(request, reply, ROUND_TRIP_S, TIMEOUT_S)
+        waits_for = "" if request.chunks else self._awaited(place, now_ms)
+        for chunk in reply.chunks:
+            self._transfers[url_of(place)].advance(chunk, now_ms / 1_000, waits_for)
+        reading = self.state.cursors.get(reply.chunk.log)
+        if waits and reads_ahead(request, reply, None if reading is None else reading.lsn):
+            self._ahead[place] = merges
+        elif waits:
+            self._waiting += merges
+        else:
+            answer = self.run(merges, now_ms)[-1]
+            if reply.head and vv is not None and isinstance(answer, Merged) and answer.joined:
                 self.heads.add(sender.agent)
                 met_seeds = self.seeds() <= self.heads
                 if self.state.has_caught_up(self.heads, founds_ring=False, met_seeds=met_seeds):
@@ -372,8 +399,15 @@ class SimulatedAgent:
         """Whether a reply to a process reaches this one: connections end with a process."""
         return process == self.state.boot
 
-    def _merge(self, peer: str, chunk: Chunk, vv: Mapping[int, int] | None) -> Merge:
-        return Merge(peer, self.received(peer, chunk), vv)
+    def _merge(
+        self, peer: str, chunk: Chunk, vv: Mapping[int, int] | None, sender: Sender | None = None
+    ) -> Merge:
+        return Merge(peer, self.received(peer, chunk), vv, sender=sender)
+
+
+def url_of(place: int) -> str:
+    """The URL of a place."""
+    return f"sim://{place}"
 
 
 def place_of(url: str) -> int:

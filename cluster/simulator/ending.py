@@ -6,6 +6,7 @@ from collections import Counter
 
 from agent.boards.rules.base import ReadSet
 from agent.crdt.member_status import Status
+from agent.replica.catch_up import STALL_S
 from agent.replica.exchange import Reply, Request
 from cluster.simulator import final_rows, keeping, plain, repair
 from cluster.simulator.agent import SimulatedAgent
@@ -14,6 +15,7 @@ from cluster.simulator.invariants import Claims
 from cluster.simulator.place import Place
 from cluster.simulator.world import World
 
+STALL_MS = round(STALL_S * 1_000)  # after which a dead source no longer delays the others
 ROUNDS_MAX = 30  # a ring of six needs three; digests and certificates a few more
 EXCHANGES_MAX = 3_000  # of one pair: each moves a cursor by a row at least
 LATER_MS = 60_000
@@ -185,8 +187,9 @@ class Ending:
 
     def _exchange_all(self) -> list[str]:
         """Exchange until all is quiet. Returns what is wrong if it does not get so."""
+        world = self._world
         for _ in range(ROUNDS_MAX):
-            before = self._progress()
+            before, deferred = self._progress(), world.seen["backlog deferred"]
             for place in self._places:
                 for peer in self._peers(place.index):
                     if not self._pair(place.index, peer):
@@ -197,7 +200,8 @@ class Ending:
                 if problem:
                     return [problem]
             self._keep_all()
-            if before == self._progress():
+            world.now_ms += STALL_MS * (deferred != world.seen["backlog deferred"])
+            if before == self._progress() and deferred == world.seen["backlog deferred"]:
                 return self._noise()
         return [f"no convergence in {ROUNDS_MAX} rounds"]
 
@@ -220,7 +224,7 @@ class Ending:
             if sent is None:
                 return True
             pushed = sent[0].push is not None and sent[0].push.head
-            if pushed and sent[1].chunk is not None and sent[1].chunk.head:
+            if pushed and (sent[1].head or not sent[0].chunks):  # or another peer is read first
                 return True
         return False
 

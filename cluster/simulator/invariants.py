@@ -95,7 +95,7 @@ def whole_problem(
     reader: SimulatedAgent, reply: Reply, served: Mapping[Key, Value], history: History
 ) -> str | None:
     """I5: a reader at the head of a log has all of its state."""
-    chunk = reply.chunk
+    chunk = reply.chunks[-1] if reply.chunks else None
     reading = None if chunk is None else reader.state.cursors.get(chunk.log)
     if chunk is None or not chunk.head or reading is None or reading.lsn < chunk.to:
         return None

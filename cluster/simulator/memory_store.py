@@ -37,12 +37,15 @@ from agent.crdt.total import Total, total_of
 from agent.errors import DamagedCell, StoreError
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Retirement, Ring
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.identity import Identity, Life
 from agent.store.mend import flips_of
 from agent.store.snapshot import SqliteSnapshot
+
+SPAN_ENTRIES, SPANS_MAX = 2, 8  # small, so that short logs have spans, also combined ones
 
 
 class MemoryStore:
@@ -60,6 +63,7 @@ class MemoryStore:
         self._implied: set[Key] = set()  # see Outcome
         self._lacks_records = False  # see Memtable
         self._changed_totals: set[MemberKey] = set()  # since the last flush
+        self._stamps = LogStamps(SPAN_ENTRIES, SPANS_MAX)
         self._tables_lsn = 0  # of the newest change at the last flush
         self._state = State(
             agent=identity.agent,
@@ -108,6 +112,7 @@ class MemoryStore:
     ) -> Boot:
         """Begin a process with the durable state: see SqliteStore.begin."""
         self.reread()
+        self._stamps = LogStamps(SPAN_ENTRIES, SPANS_MAX)
         boot = Boot(max(self._state.boot.number, above) + 1, nonce)
         state = self._state
         self._state = replace(
@@ -187,6 +192,7 @@ class MemoryStore:
         self._implied |= outcome.implied
         for lsn, row in enumerate(outcome.rows, before.lsn + 1):
             self._put(row, lsn)
+        self._stamps.add(before.lsn, outcome.state.lsn, outcome.rows, 0, 0)
         self._changed_totals.update(outcome.totals)
         for member, total in outcome.totals.items():
             if total is None:
@@ -333,7 +339,7 @@ class MemoryStore:
         implied = frozenset() if self._lacks_records else frozenset(self._implied)
         log = list(self._log.items())
         return MemorySnapshot(
-            dict(self._rows), log, dict(self._prints), self._state, implied
+            dict(self._rows), log, dict(self._prints), self._state, implied, self._stamps
         ).as_sqlite()
 
     def close(self) -> None:
@@ -350,7 +356,9 @@ class MemorySnapshot:
         prints: dict[Key, int],
         state: State,
         implied: Set[Key] = frozenset(),
+        stamps: LogStamps | None = None,
     ) -> None:
+        self.stamps = stamps or LogStamps()
         self._rows = rows
         self._prints = prints
         self._implied = implied

@@ -211,7 +211,9 @@ class SqliteDisk(Disk):
     def snapshot(self) -> SqliteSnapshot:
         """One consistent state, until the next is taken or the tables are written."""
         self._reads.close()
-        return self._reads.enter_context(self._store.snapshot(self._reader))
+        snapshot = self._reads.enter_context(self._store.snapshot(self._reader))
+        snapshot.stamps = self._stamps  # the store's own spans are longer than a simulated log
+        return snapshot
 
     def commit(self, before: State, outcome: Outcome) -> None:
         """Make an outcome durable, or fail as told."""

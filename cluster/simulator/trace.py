@@ -5,17 +5,14 @@ from __future__ import annotations
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
-from agent.replica.exchange import Reply, Request
+from agent.replica.exchange import Chunk, Reply, Request
 from agent.replica.membership import Ring
 
 
 def message_text(message: Request | Reply, ring: Ring) -> str:
     """The rows and the version vector of a message. `ring` names the writers."""
-    chunk = message.push if isinstance(message, Request) else message.chunk
-    rows = "no rows"
-    if chunk is not None:
-        head = " (head)" if chunk.head else ""
-        rows = f"rows {chunk.start}..{chunk.to}{head} [{', '.join(map(row_text, chunk.rows))}]"
+    chunks = [message.push] if isinstance(message, Request) else message.chunks
+    rows = ", ".join(_chunk_text(chunk) for chunk in chunks if chunk is not None) or "no rows"
     if message.vv is None:
         return f"{rows}, no vector"
     # An agent may have had several incarnations: the last digits tell them apart.
@@ -24,6 +21,11 @@ def message_text(message: Request | Reply, ring: Ring) -> str:
         for inc, seq in sorted(message.vv.items())
     ]
     return f"{rows}, vector {{{', '.join(commits)}}}"
+
+
+def _chunk_text(chunk: Chunk) -> str:
+    head = " (head)" if chunk.head else ""
+    return f"rows {chunk.start}..{chunk.to}{head} [{', '.join(map(row_text, chunk.rows))}]"
 
 
 def row_text(row: Row) -> str:

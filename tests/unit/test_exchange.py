@@ -20,6 +20,7 @@ from agent.replica.exchange import (
     Sender,
     SentVector,
 )
+from agent.replica.log_stamps import LogStamps
 
 EU = Sender("eu", inc=1, log=11, boot=Boot(1, 100))
 US = Sender("us", inc=2, log=22, boot=Boot(1, 200))
@@ -39,6 +40,7 @@ class Snapshot:
     cursors: Mapping[int, int] = field(default_factory=dict)
     newest: int | None = None
     root: int = 0
+    stamps: LogStamps = field(default_factory=LogStamps)
 
     def read_to(self, log: int) -> int | None:
         return self.cursors.get(log)

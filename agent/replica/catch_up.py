@@ -1,0 +1,151 @@
+"""Catch-up: which peer a backlog is read from, how much per request, and the progress. Pure.
+
+A vector is adopted only at the head of a log (rule L), so after an outage every peer would send the
+same rows. One is read first, and its vector then filters the others' logs. These decisions affect
+only speed: any request, at any time, is safe. Times are seconds of a monotonic clock.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from math import ceil, inf
+from typing import NamedTuple
+
+from agent.replica.exchange import CHUNKS_MAX, Chunk, Reply, Request, contiguous
+
+LIVE_S = 5.0  # a log that was read to its head this recently was not interrupted
+STALL_S = 5.0  # without a shrinking backlog, before other peers are read too
+PACE_S = 10.0  # rates are averages over this time
+PACE_LEAST_S = 0.05
+GROWTH_MAX = 4  # of the chunks per request, from one request to the next
+
+
+class Progress(NamedTuple):
+    """`seconds_left` allows for new writes, and is None unless the backlog is shrinking."""
+
+    percent: int
+    seconds_left: int | None
+    waits_for: str
+
+
+class _Sample(NamedTuple):
+    at_s: float
+    lsn: int
+    left: int
+
+
+@dataclass(slots=True)
+class Transfer:
+    """The progress of one reader through one log.
+
+    left: unread entries; None before the first chunk.
+    done: entries read since the reader was last at the head.
+    waits_for: the peer whose backlog is read first; empty if none.
+    """
+
+    left: int | None = None
+    done: int = 0
+    waits_for: str = ""
+    _head_s: float = -inf
+    _began_s: float = inf  # of this backlog
+    _reading_s: float = inf  # since when it is read without a pause
+    _shrank_s: float = -inf
+    _least_left: float = inf
+    _samples: deque[_Sample] = field(default_factory=deque)
+
+    def advance(self, chunk: Chunk, now_s: float, waits_for: str = "") -> None:
+        """Note a chunk that was read, or with `waits_for` one that only reports the backlog."""
+        if chunk.head:
+            self._pause()
+            self.left, self.done, self._head_s, self._began_s = 0, 0, now_s, inf
+            return
+        self.left = left = max(0, chunk.newest - chunk.to)
+        self._began_s = min(self._began_s, now_s)
+        samples = self._samples
+        if waits_for or (samples and chunk.to < samples[-1].lsn):  # or another log begins
+            self._pause()
+        self.waits_for = waits_for
+        if waits_for:
+            return
+        self.done += chunk.to - (samples[-1].lsn if samples else chunk.start)
+        samples.append(_Sample(now_s, chunk.to, left))
+        while len(samples) > 2 and now_s - samples[1].at_s > PACE_S:
+            samples.popleft()
+        self._reading_s = min(self._reading_s, now_s)
+        if left < self._least_left:
+            self._least_left, self._shrank_s = left, now_s
+
+    def interrupt(self) -> None:
+        """Note a failed exchange: other peers need not wait for this one any longer."""
+        self._pause()
+        self._head_s = -inf
+
+    def _pause(self) -> None:
+        self._samples.clear()
+        self.waits_for, self._reading_s, self._shrank_s, self._least_left = "", inf, -inf, inf
+
+    def rows_per_s(self, now_s: float) -> float:
+        """The entries read per second recently; 0 at the head."""
+        if not self._samples:
+            return 0.0
+        first, last = self._samples[0], self._samples[-1]
+        return (last.lsn - first.lsn) / max(now_s - first.at_s, PACE_LEAST_S)
+
+    def progress(self, now_s: float) -> Progress | None:
+        """The state of the backlog; None unless one is being read or waits for another."""
+        percent = 100 * self.done // max(1, self.done + (self.left or 0))
+        if self.waits_for:
+            return Progress(percent, None, self.waits_for)
+        if not self._samples or now_s - self._samples[-1].at_s > PACE_S:
+            return None
+        first, last = self._samples[0], self._samples[-1]
+        shrunk = first.left - last.left
+        seconds = ceil(last.left * (now_s - first.at_s) / shrunk) if shrunk > 0 else None
+        return Progress(percent, seconds, "")
+
+    def precedes(self, other: Transfer, now_s: float) -> bool:
+        """Whether the reader of another peer's log should wait until this backlog is read.
+
+        Only interrupted logs take part, so that healthy regions keep replicating to each other
+        while they read from one that has returned. A much shorter backlog does not wait either.
+        """
+        return (
+            self._was_interrupted(now_s)
+            and other._was_interrupted(now_s)
+            and now_s - self._shrank_s < STALL_S
+            and self._reading_s < other._reading_s
+            and 2 * (other.left or inf) >= (self.left or 0)
+        )
+
+    def _was_interrupted(self, now_s: float) -> bool:
+        return min(now_s, self._began_s) - self._head_s > LIVE_S
+
+
+def awaited_peer(transfer: Transfer, by_peer: Mapping[str, Transfer], now_s: float) -> str:
+    """The peer whose backlog is to be read before this transfer continues; empty if none."""
+    return next((name for name, each in by_peer.items() if each.precedes(transfer, now_s)), "")
+
+
+def next_chunks(request: Request, reply: Reply, took_s: float, timeout_s: float) -> int:
+    """How many chunks to request next: as many as arrive in a quarter of the timeout.
+
+    A fast link gets enough to merge while the next reply travels. A slow one stays at one chunk.
+    """
+    if reply.head or not request.chunks:
+        return 1
+    received = len(reply.chunks)
+    fitting = int(received * timeout_s / 4 / max(took_s, PACE_LEAST_S))
+    return max(1, min(fitting, GROWTH_MAX * received, CHUNKS_MAX))
+
+
+def reads_ahead(request: Request, reply: Reply, read_to: int | None) -> bool:
+    """Whether to send the next request before this reply is committed.
+
+    The first chunk of a backlog is committed before, because it decides which peer is read.
+    """
+    first = reply.chunk
+    return (
+        request.chunks > 1 and first is not None and not reply.head and contiguous(first, read_to)
+    )
