@@ -16,6 +16,7 @@ from aiohttp import ClientError
 from rich.console import Console
 
 from bench import writes
+from bench.catch_up import catch_up
 from bench.closing import closing
 from bench.expiry import expiry, maintenance
 from bench.faults import faults
@@ -53,7 +54,7 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
 }
 INCREMENTAL = {
     each.__name__: each for each in (match, expiry, maintenance, peer, regions, footprint, imports)
-}
+} | {"catch-up": catch_up}
 GROUPS = (
     *INCREMENTAL,
     "scale",
@@ -119,7 +120,10 @@ def main() -> int:
         "--compare-with",
         type=Path,
         metavar="CHECKOUT",
-        help="peer, reads: also measure this version",
+        help="peer, reads, catch-up: also measure this version",
+    )
+    parser.add_argument(
+        "--backlog", type=int, metavar="RESULTS", help="catch-up: one backlog, this version alone"
     )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
@@ -135,7 +139,10 @@ def main() -> int:
         population=preset.population if options.players is None else options.players,
         seconds=preset.seconds if options.seconds is None else options.seconds,
         compare_with=options.compare_with,
+        backlog=options.backlog,
     )
+    if scale.backlog is not None and scale.backlog < 1000:
+        parser.error("--backlog must be at least 1000")
     if scale.population < 100 or not scale.seconds > 0:
         parser.error("--players must be at least 100, and --seconds positive")
     if scale.compare_with and not (scale.compare_with / "agent").is_dir():

@@ -45,6 +45,19 @@ class CursorAnswer(msgspec.Struct):
     lsn: int
 
 
+class CatchUpAnswer(msgspec.Struct):
+    """The progress of one agent through another's backlog.
+
+    percent: the share of the backlog that has been read.
+    seconds_left: an estimate that allows for new writes; null while the backlog is not shrinking.
+    waits_for: the peer whose backlog is read first, usually with the same changes; or empty.
+    """
+
+    percent: int
+    seconds_left: int | None
+    waits_for: str
+
+
 class ContactAnswer(msgspec.Struct):
     """This agent's connection to a peer. Times are RFC 3339.
 
@@ -52,6 +65,7 @@ class ContactAnswer(msgspec.Struct):
     last_error_code: a peer error code from docs/reference/errors.md, or empty.
     rows_behind: local changes that the peer has not acknowledged.
     rows_left, rows_per_s: the peer's changes not yet read, and the read rate; null if unknown.
+    fetching, serving: this agent's catch-up from the peer, and the reverse; null without one.
     clock_offset_ms: the peer's clock minus this agent's.
     secret: the identifier of the shared ring secret; empty before the first response.
     diverged: consecutive exchanges with identical writes but different data; normally 0.
@@ -67,6 +81,8 @@ class ContactAnswer(msgspec.Struct):
     rows_behind: int | None
     rows_left: int | None
     rows_per_s: float | None
+    fetching: CatchUpAnswer | None
+    serving: CatchUpAnswer | None
     clock_offset_ms: int | None
     exchanges: int
     failures: int
@@ -421,9 +437,12 @@ def unconfirmed(services: Services, name: str, stamp: tuple[int, int] | None) ->
 
 def contact_of(contact: PeerConnection) -> ContactAnswer:
     """A peer's status as answers show it."""
+    fetching, serving = contact.progress()
     return answer_from(
         ContactAnswer,
         contact,
+        fetching=fetching and CatchUpAnswer(*fetching),
+        serving=serving and CatchUpAnswer(*serving),
         last_exchange=time_text(contact.last_success_ms),
         last_error_at=time_text(contact.last_error_ms),
         rows_per_s=round(contact.rows_per_s, 1),

@@ -118,15 +118,29 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     waits = [f"{name} has not responded for several seconds" for name in _silent(ring, "suspect")]
     waits += [f"{each['name']} has not been reached yet" for each in _peers(ring) if is_new(each)]
     for each in _peers(ring):
-        left = (each["contact"] or {}).get("rows_left")
-        if left:
-            waits.append(
-                f"{left:,} {'row' if left == 1 else 'rows'} left to fetch from {each['name']}"
-            )
+        name, contact = each["name"], each["contact"] or {}
+        if left := contact.get("rows_left"):
+            rows = f"{left:,} {'row' if left == 1 else 'rows'}"
+            waits.append(f"{rows} left to fetch from {name}{progress_of(contact.get('fetching'))}")
+        if contact.get("serving"):
+            waits.append(f"{name} is catching up{progress_of(contact['serving'])}")
     waits += [f"{new['name']} is joining" for new in ring["joining"]]
     if not ring["identity"]["complete"] and not waits:
         waits.append("this agent is catching up with its peers")
     return waits
+
+
+def progress_of(catch_up: dict[str, Any] | None) -> str:
+    """A catch-up's progress and remaining time in parentheses; empty without one."""
+    if catch_up is None:
+        return ""
+    if catch_up["waits_for"]:
+        return f" (after {catch_up['waits_for']})"
+    seconds, remaining = catch_up["seconds_left"], "remaining time unknown"
+    if seconds is not None:
+        size, unit = (1, "s") if seconds < 120 else (60, "min") if seconds < 7200 else (3600, "h")
+        remaining = f"about {round(seconds / size)} {unit} remaining"
+    return f" ({catch_up['percent']}% done, {remaining})"
 
 
 def _last_error(ring: dict[str, Any], name: str) -> str:

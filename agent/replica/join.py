@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
 
 from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
@@ -19,9 +18,9 @@ from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import compensation, discount, hybrid_clock, hyperloglog, idempotency_record, result
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, Baseline
-from agent.crdt.cell import Key, MemberKey, Row, Value, row_of
+from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.compensation import Counted
-from agent.crdt.idempotency_record import Effect, space_of
+from agent.crdt.idempotency_record import space_of
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
     COUNTER_KINDS,
@@ -33,7 +32,7 @@ from agent.crdt.slot import (
     slot_of_key,
     slot_of_replica,
 )
-from agent.crdt.space import BANS_SPACE, MARKS_SPACE, RING_SPACE, SPACES_KEPT, decode_space, is_own
+from agent.crdt.space import BANS_SPACE, MARKS_SPACE, RING_SPACE, decode_space, is_own
 from agent.crdt.total import (
     ResultTotal,
     Total,
@@ -46,6 +45,7 @@ from agent.crdt.total import (
 )
 from agent.limits import INT64_MAX
 from agent.replica.exchange import Boot
+from agent.replica.implied import counters_of
 from agent.replica.membership import Cause
 from agent.replica.write_batch import WriteBatch
 
@@ -368,26 +368,3 @@ def is_importable(row: Row) -> bool:
     The rows of a final would not come with its certificate.
     """
     return row.space != RING_SPACE and not (row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS)
-
-
-def counters_of(row: Row) -> list[Row]:
-    """The counter slots that a record implies, as they were after it, with its stamp."""
-    record = idempotency_record.unpack(row[3:6])
-    keys_space, member, slot, _, _, _, inc, seq = row
-    if record is None or len(slot) < 11:
-        return []
-    counters, writer = [], slot[-8:]
-    for shape, window, amount, after, after_ms in record.effects:
-        space = _window_space(keys_space, record.generation, shape, window)
-        if space is not None:
-            counter = (_DOWN if amount < 0 else _UP) + writer
-            counters.append(row_of((space, member, counter, after, after_ms, b"", inc, seq)))
-    return counters
-
-
-@lru_cache(SPACES_KEPT)
-def _window_space(keys_space: bytes, generation: int, shape: bytes, window: str) -> bytes | None:
-    """The space of a window that a record names; None if this version cannot read it."""
-    space = decode_space(keys_space)
-    effect = Effect(shape, window, 0, 0, 0)
-    return None if space is None else space_of(space.board, generation, effect)

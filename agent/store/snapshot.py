@@ -32,6 +32,7 @@ from agent.crdt.space import (
 from agent.crdt.total import Total, contribution
 from agent.errors import DamagedCell
 from agent.replica.exchange import Boot, Reading
+from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Ring, unpack_retirement
 from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
 from agent.store.key_index import KeyIndex
@@ -94,9 +95,11 @@ class SqliteSnapshot(Tables):
         connection: sqlite3.Connection,
         view: View | None = None,
         index: KeyIndex | None = None,
+        stamps: LogStamps | None = None,
     ) -> None:
         super().__init__(connection, () if view is None else view.dropped_runs())
         self._index = index
+        self.stamps = stamps or LogStamps()
         self._tables_lsn: int
         self._tables_lsn, commits, root = connection.execute(
             "SELECT lsn, commits, root FROM state"

@@ -32,6 +32,7 @@ from agent.crdt.cell import Key, Row
 from agent.errors import StoreError
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
@@ -116,6 +117,7 @@ class SqliteStore:
         self._memtable = Memtable()
         self._sealed: list[_Sealed] = []
         self._index = KeyIndex()
+        self._stamps = LogStamps()
         self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
         self._deleted_lsn = -1  # of the newest commit that has deleted cells
         self._journal: Journal | None = None
@@ -166,7 +168,7 @@ class SqliteStore:
             try:
                 # The tables may have gone on since the view was taken: then it is too old for them.
                 if reader.execute("SELECT commits FROM state").fetchone()[0] <= view.number:
-                    yield SqliteSnapshot(reader, view, self._index)
+                    yield SqliteSnapshot(reader, view, self._index, self._stamps)
                     return
             finally:
                 reader.execute("ROLLBACK")
@@ -245,6 +247,7 @@ class SqliteStore:
                 outcome.counters,
             )
             memtable.late.update(outcome.late)
+            self._stamps.add(before.lsn, state.lsn, outcome.rows, *outcome.counters[1:])
             with self._viewing:
                 recent = self.view.recent.after(before, outcome)
                 self.view = View(state, changes.number, cells, self._memtables(), recent)
