@@ -28,7 +28,7 @@ UNCAUGHT = ("3", "4", "5")  # no seed of finals needs them: docs/internals/simul
 
 # rule: (theme, the first seed that fails without it)
 CAUGHT: dict[str, tuple[str, int]] = {
-    "A": ("disks", 0),
+    "A": ("disks", 1),
     "P": ("network", 0),
     "S": ("network", 9),
     "Q": ("identity", 0),
@@ -54,7 +54,7 @@ CAUGHT: dict[str, tuple[str, int]] = {
     "K": ("finals", 2),
     "2": ("finals", 1),
     "N": ("identity", 9),
-    "Z": ("identity", 24),
+    "Z": ("identity", 8),
 }
 
 
