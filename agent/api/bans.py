@@ -20,10 +20,12 @@ from agent.api.queries import AFTER_OR_CURSOR, CLOSED_CODES, DRY_RUN, LIMIT, NAM
 from agent.api.services import Services
 from agent.api.waiting import wait_stored
 from agent.boards.bans import EVERYWHERE, Ban, ban_of, history_of
-from agent.boards.erasures import KEY_BYTES
+from agent.boards.erasures import KEY_BYTES, PURGED, id_of
 from agent.crdt import flag
-from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, decode_space, is_own
+from agent.crdt.cell import Value
+from agent.crdt.fingerprint import is_value
+from agent.crdt.slot import Kind, name_of
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE, decode_space, is_own
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, NotFound, OutOfRange, Refused, TooLarge
 from agent.limits import HISTORY_BANS_MAX, TIME_MS_MAX
@@ -46,7 +48,7 @@ BOARD = Query(
     "board", "string", "Return only bans that apply to this board, including global bans."
 )
 MEMBER = Query("member", "string", "Return only this member's bans, on a single page.")
-BAN_CODES = ("member_erased", "out_of_range", "too_large", *CLOSED_CODES)
+BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
 
 
 class _Set(msgspec.Struct, kw_only=True):
@@ -120,15 +122,18 @@ class ErasureAnswer(msgspec.Struct):
     """An erasure receipt.
 
     `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
-    every agent has confirmed. DELETE responses include `changed`, which is false if the member was
-    already erased. A dry run adds `cells`, the member's local cell count per board, capped at
-    10,001. An actual erasure adds `scored`: whether this agent had data for the member.
+    every agent has confirmed. `purged` is true once the name is in no file of any agent.
+
+    DELETE responses include `changed`, which is false if the member was already erased.
+    A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
+    An actual erasure adds `scored`: whether this agent had data for the member.
     """
 
     member: str
     erased_at: str | None
     complete: bool
     confirmations: list[ErasureConfirmation]
+    purged: bool = False
     changed: bool | UnsetType = UNSET
     dry_run: bool | UnsetType = UNSET
     cells: dict[str, int] | UnsetType = UNSET
@@ -372,7 +377,12 @@ BANS = "~bans"
 
 
 @Route(
-    "DELETE", "/v1/members/{member}", "admin", query=(DRY_RUN,), codes=CLOSED_CODES, shard="policy"
+    "DELETE",
+    "/v1/members/{member}",
+    "admin",
+    query=(DRY_RUN,),
+    codes=("too_large", "feature_unsupported", *CLOSED_CODES),
+    shard="policy",
 )
 async def erase_member(call: Call) -> ErasureAnswer:
     """Erase a member in every region and permanently block its name."""
@@ -380,11 +390,11 @@ async def erase_member(call: Call) -> ErasureAnswer:
     member = name_bytes(name)
     cells = await _cells_of(services, member)
     if call.query["dry_run"]:
-        answer = await _of_all_shards(services, receipt_of(services, services.queue.state, name))
+        answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
         return answer
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
-    answer = await _of_all_shards(services, receipt_of(services, receipt.state, name))
+    answer = await _of_all_shards(services, await receipt_of(services, name))
     answer.changed, answer.dry_run, answer.scored = (
         bool(receipt.changed),
         False,
@@ -403,13 +413,13 @@ async def show_erasure(call: Call) -> ErasureAnswer:
             f"member: this agent has no record that {name[:80]!r} was erased",
             hint="DELETE /v1/members/{member} erases a member permanently",
         )
-    return await _of_all_shards(call.services, receipt_of(call.services, state, name))
+    return await _of_all_shards(call.services, await receipt_of(call.services, name))
 
 
 @SHARD_RECEIPTS
 async def _receipt(services: Services, member: bytes) -> ErasureAnswer:
     """The receipt of the agents that serve this shard; without a tombstone none has confirmed."""
-    return receipt_of(services, services.queue.state, member.decode())
+    return await receipt_of(services, member.decode())
 
 
 async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureAnswer:
@@ -422,11 +432,12 @@ async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureA
     merged = {each.agent: each for each in receipt.confirmations}
     for part in await asyncio.gather(*asked, return_exceptions=True):
         if isinstance(part, Refused):
-            receipt.complete = False
+            receipt.complete = receipt.purged = False
             continue
         if isinstance(part, BaseException):
             raise part
         receipt.complete = receipt.complete and part.complete
+        receipt.purged = receipt.purged and part.purged
         for each in part.confirmations:
             known = merged.setdefault(each.agent, each)
             times = known.confirmed_at, each.confirmed_at
@@ -435,16 +446,25 @@ async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureA
     return receipt
 
 
-def receipt_of(services: Services, state: State, name: str) -> ErasureAnswer:
+async def receipt_of(services: Services, name: str) -> ErasureAnswer:
     """The receipt of an erasure in this shard; before it, which agents would have to confirm.
 
     Once all had confirmed, the name was dropped from the tombstone: agents that came later never
     had anything of it and are not listed. A shard that was down may get the tombstone from shard 0
     without the name, so there each agent has to confirm.
     """
-    tombstone = state.erased.find(name_bytes(name))
-    confirmed = {} if tombstone is None else dict(tombstone.confirmed)
-    dropped = tombstone is not None and tombstone.name is None
+    member_name = name_bytes(name)
+
+    def read(snapshot: SqliteSnapshot) -> tuple[State, list[list[tuple[bytes, Value]]]]:
+        ids = sorted(id_of(member_name, key) for key in snapshot.state.erased.keys)
+        ids = [*filter(snapshot.state.erased.has, ids)]
+        return snapshot.state, [snapshot.slots_of(ERASED_SPACE, id_) for id_ in ids]
+
+    state, tombstones = await services.readers.read(read)  # several if regions made a key each
+    cells = [cell for cell in (tombstones or [[]])[0] if is_value(cell[1])]
+    tombstone = next((value for slot, value in cells if slot[0] == Kind.ERASURE), None)
+    confirmed = {name_of(slot): value[1] for slot, value in cells if slot[0] == Kind.ACK}
+    dropped = tombstone is not None and tombstone[0] > 1
     over = dropped and services.shards.count == 1
     waiting = [] if over else state.ring.names()
     confirmations = []
@@ -458,8 +478,13 @@ def receipt_of(services: Services, state: State, name: str) -> ErasureAnswer:
             )
         )
     complete = over or (tombstone is not None and all(agent in confirmed for agent in waiting))
-    erased_at = None if tombstone is None else rfc3339(tombstone.erased_ms)
-    return ErasureAnswer(name, erased_at, complete, confirmations)
+    erased_at = None if tombstone is None else rfc3339(tombstone[1])
+    purged = dropped and all(
+        {name_of(slot) for slot, value in slots if slot[0] == Kind.ACK and value[0] == PURGED}
+        >= set(state.ring.names())
+        for slots in tombstones
+    )
+    return ErasureAnswer(name, erased_at, complete, confirmations, purged)
 
 
 async def _cells_of(services: Services, member: bytes) -> dict[str, int]:

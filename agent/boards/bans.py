@@ -18,9 +18,12 @@ seen, that one is written again above it (agent/replica/join.py).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from copy import copy
 from hashlib import blake2b
 from typing import NamedTuple
+from zlib import crc32
 
+from agent.boards.buckets import BucketMap, Buckets
 from agent.crdt import body, flag
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
@@ -98,79 +101,69 @@ def ban_in(row: Row) -> tuple[bytes, str] | None:
 
 
 class Bans:
-    """All bans that stand.
+    """All bans, by member and board.
 
-    `with_rows` gives new ones; a copy changes by `take` until it is given away. There may be very
-    many, so what is changed a row at a time is copied once.
+    `with_rows` gives new ones; a copy changes by `take` until it is given away. Copies share their
+    memory.
     """
 
-    __slots__ = ("_cells", "_standing", "_sums", "_until")
+    __slots__ = ("_cells", "_earliest_ms", "_ending", "_sums", "standing")
 
     def __init__(self) -> None:
-        self._cells: dict[bytes, Mapping[str, Value]] = {}
-        # member -> boards, of those that are banned; (member, board) -> ms, of those that end
-        self._standing: dict[bytes, frozenset[str]] = {}
-        self._until: dict[tuple[bytes, str], int] = {}
+        self._cells: BucketMap[tuple[tuple[str, Value], ...]] = BucketMap()
+        # (until in ms, member, board) of the active bans that expire; each bucket is sorted
+        self._ending: Buckets[tuple[tuple[int, bytes, str], ...]] = Buckets(())
+        self._earliest_ms = FOREVER_MS  # no active ban expires before this
         # board -> the sum of the digests of its banned members; who is banned everywhere is there
         # alone
         self._sums: dict[str, int] = {}
+        self.standing = 0  # active bans, by member and board
 
     def __len__(self) -> int:
         """How many members have ever been banned and are remembered."""
-        return len(self._cells)
-
-    @property
-    def standing(self) -> int:
-        """How many bans stand, by member and board."""
-        return sum(map(len, self._standing.values()))
+        return self._cells.size
 
     def copy(self) -> Bans:
         """The same bans, for `take`."""
-        bans = Bans()
-        bans._cells, bans._until = dict(self._cells), dict(self._until)
-        bans._standing, bans._sums = dict(self._standing), dict(self._sums)
+        bans = copy(self)
+        bans._sums = dict(self._sums)
         return bans
 
     def with_rows(self, rows: Iterable[Row]) -> Bans:
         """The bans after these changed cells; rows of other spaces are passed over."""
-        mine = [row for row in rows if ban_in(row)]
-        if not mine:
-            return self
-        bans = self.copy()
-        for row in mine:
+        bans = self
+        for row in filter(ban_in, rows):
+            bans = self.copy() if bans is self else bans
             bans.take(row)
         return bans
 
     def take(self, row: Row) -> None:
         """Take over one changed cell; one of the history is passed over."""
-        place, value = ban_in(row), row.value
-        if place is None:
-            return
-        member, board = place
-        self._cells[member] = {**self._cells.get(member, {}), board: value}
-        boards = self._standing.get(member, frozenset()) - {board}
-        self._until.pop((member, board), None)
-        if flag.is_on(value):
-            boards |= {board}
-            if value[1] < FOREVER_MS:
-                self._until[member, board] = value[1]
-        self._stand(member, boards)
-
-    def _stand(self, member: bytes, boards: frozenset[str]) -> None:
-        """Note on which boards a member is banned now."""
-        before = self._standing.pop(member, frozenset())
-        if boards:
-            self._standing[member] = boards
-        digest = int.from_bytes(blake2b(member, digest_size=32).digest())
-        for each, added in ((before, -digest), (boards, digest)):
-            for board in {EVERYWHERE} & each or each:
-                self._sums[board] = self._sums.get(board, 0) + added
+        if place := ban_in(row):
+            member, board = place
+            self._set(member, {**dict(self._cells.get(member) or ()), board: row.value})
 
     def drop(self, member: bytes) -> None:
         """Forget a member, whose cells cease to exist."""
-        for board in self._cells.pop(member, {}):
-            self._until.pop((member, board), None)
-        self._stand(member, frozenset())
+        self._set(member, {})
+
+    def _set(self, member: bytes, cells: Mapping[str, Value]) -> None:
+        before, after = self._active(member), _active(cells.items())
+        self._cells = self._cells.replaced(member, tuple(sorted(cells.items())) or None)
+        self.standing += len(after) - len(before)
+        digest = int.from_bytes(blake2b(member, digest_size=32).digest())
+        for boards, added in ((before, -digest), (after, digest)):
+            for board in (EVERYWHERE,) if EVERYWHERE in boards else boards:
+                self._sums[board] = self._sums.get(board, 0) + added
+        if min([*before.values(), *after.values(), FOREVER_MS]) < FOREVER_MS:
+            index = crc32(member) & 0xFFFF
+            ending = [each for each in self._ending[index] if each[1] != member]
+            ending += [(ms, member, board) for board, ms in after.items() if ms < FOREVER_MS]
+            self._ending = self._ending.replaced(index, tuple(sorted(ending)))
+            self._earliest_ms = min([self._earliest_ms, *after.values()])
+
+    def _active(self, member: bytes) -> dict[str, int]:
+        return _active(self._cells.get(member) or ())
 
     def lifted(self, before: Bans, rows: Iterable[Row]) -> list[tuple[bytes, str]]:
         """The bans, as (member, board), that these changed cells ended."""
@@ -179,18 +172,19 @@ class Bans:
         return [
             (member, board)
             for member, board in filter(None, map(ban_in, rows))
-            if board in before._standing.get(member, ())
-            and board not in self._standing.get(member, ())
+            if board in before._active(member) and board not in self._active(member)
         ]
 
     def hides(self, member: bytes, board: str) -> bool:
         """Whether a member is shown nowhere on a board."""
-        boards = self._standing.get(member)
-        return boards is not None and (board in boards or EVERYWHERE in boards)
+        cells = self._cells.get(member)
+        return cells is not None and any(
+            each in (board, EVERYWHERE) and flag.is_on(value) for each, value in cells
+        )
 
     def hidden(self, board: str) -> list[bytes]:
-        """All members that are banned on a board."""
-        return [member for member in self._standing if self.hides(member, board)]
+        """All members that are banned on a board. This reads all bans."""
+        return [member for member, _ in self._cells.items() if self.hides(member, board)]
 
     def hidden_sum(self, board: str) -> int:
         """The sum of the digests of all members that are banned on a board."""
@@ -198,11 +192,16 @@ class Bans:
 
     def of(self, member: bytes) -> list[Ban]:
         """A member's bans and lifts as they stand, by board."""
-        return [
-            ban_of(board, value) for board, value in sorted(self._cells.get(member, {}).items())
-        ]
+        return [ban_of(board, value) for board, value in self._cells.get(member) or ()]
 
     def over(self, now_ms: int) -> list[tuple[bytes, str]]:
         """(member, board) of the bans that have ended by themselves and are not lifted yet."""
-        over = ((ms, *key) for key, ms in self._until.items() if ms <= now_ms)
-        return [key[1:] for key in sorted(over)]
+        if now_ms < self._earliest_ms:
+            return []
+        due = (bucket for _, bucket in self._ending if bucket[0][0] <= now_ms)
+        return [each[1:] for each in sorted(e for bucket in due for e in bucket if e[0] <= now_ms)]
+
+
+def _active(cells: Iterable[tuple[str, Value]]) -> dict[str, int]:
+    """By board, when each active ban among these cells expires."""
+    return {board: value[1] for board, value in cells if flag.is_on(value)}

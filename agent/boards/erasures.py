@@ -6,7 +6,8 @@ is removed from the tombstone, too.
 
     member = hash of the name: 16 bytes
     E           (1, time in ms, name), then (2, time in ms, b"")
-    a agent     (1, time in ms, b""): this agent has deleted the name
+    a agent     (1, time in ms, b""): this agent has deleted the name;
+                then (2, the same time, b""): none of its files holds the name
     member = "key"
     C key       (1, 0, b""): a key for hashing: 16 random bytes
 
@@ -20,9 +21,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from copy import copy
 from hashlib import blake2b
 from typing import NamedTuple
 
+from agent.boards.buckets import BucketMap, Buckets
 from agent.boards.possible import ASIDE, aside_in
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
@@ -31,13 +34,14 @@ from agent.entry import ERASED_ACTOR
 
 HASH_BYTES = 16
 KEY_BYTES = 16
+CONFIRMED, PURGED = 1, 2  # the major of a confirmation
 KEY_MEMBER = b"key"
 REDACTED = "~erased"
 """What logs and reports show instead of an erased name."""
 
 
 class Tombstone(NamedTuple):
-    """An erased name, as long as its name is needed; `name` is None afterwards.
+    """An erased name, as long as its name is needed; afterwards only `id` is set.
 
     confirmed: agent -> when it had nothing of it any more, in ms since 1970.
     """
@@ -95,51 +99,48 @@ def names_in(row: Row) -> list[bytes]:
 class Owed(NamedTuple):
     """The work that erasures still need.
 
-    ids: of all tombstones. confirmed: by one agent. named: how many have their names.
+    ids: of the tombstones that have their names. confirmed: of these, by one agent.
     ripe: those that all agents have confirmed, and that still have their names.
     unconfirmed: agent -> how many names it may still have something of.
     """
 
     ids: frozenset[bytes] = frozenset()
     confirmed: frozenset[bytes] = frozenset()
-    named: int = 0
     ripe: tuple[bytes, ...] = ()
     unconfirmed: Mapping[str, int] = {}
 
 
 class Erasures:
-    """All tombstones.
+    """All tombstones. Only those that still have their names are objects.
 
-    `with_rows` gives new ones; a copy changes by `take` until it is given away. There may be very
-    many, so what is changed a row at a time is copied once.
+    `with_rows` gives new ones; a copy changes by `take` until it is given away. Copies share their
+    memory.
     """
 
-    __slots__ = ("_confirmed", "_keys", "_tombstones")
+    __slots__ = ("_count", "_ids", "_keys", "_unfinished", "named")
 
     def __init__(self) -> None:
         self._keys: frozenset[bytes] = frozenset()
-        self._tombstones: dict[bytes, Value] = {}
-        self._confirmed: dict[bytes, Mapping[str, int]] = {}
+        self._ids: Buckets[bytes] = Buckets(b"")  # by the first two bytes, the other 14 of each
+        # Without a name: confirmations that arrived before their tombstone.
+        self._unfinished: BucketMap[Tombstone] = BucketMap()
+        self._count = self.named = 0
 
     def __len__(self) -> int:
         """How many names were erased."""
-        return len(self._tombstones)
+        return self._count
 
     def copy(self) -> Erasures:
         """The same erasures, for `take`."""
-        erasures = Erasures()
-        erasures._keys = self._keys
-        erasures._tombstones, erasures._confirmed = dict(self._tombstones), dict(self._confirmed)
-        return erasures
+        return copy(self)
 
     def with_rows(self, rows: Iterable[Row]) -> Erasures:
         """The erasures after these changed cells; rows of other spaces are passed over."""
-        mine = [row for row in rows if row.space == ERASED_SPACE]
-        if not mine:
-            return self
-        erasures = self.copy()
-        for row in mine:
-            erasures.take(row)
+        erasures = self
+        for row in rows:
+            if row.space == ERASED_SPACE:
+                erasures = self.copy() if erasures is self else erasures
+                erasures.take(row)
         return erasures
 
     def take(self, row: Row) -> None:
@@ -147,11 +148,27 @@ class Erasures:
         match row.slot[0]:
             case Kind.FLAG if len(row.slot) == 1 + KEY_BYTES:
                 self._keys |= {row.slot[1:]}
-            case Kind.ERASURE:
-                self._tombstones[row.member] = row.value
-            case Kind.ACK:
-                confirmed = self._confirmed.get(row.member, {})
-                self._confirmed[row.member] = {**confirmed, name_of(row.slot): row.minor}
+            case Kind.ERASURE if len(row.member) == HASH_BYTES:
+                self._take_tombstone(row)
+            case Kind.ACK if len(row.member) == HASH_BYTES:
+                known = self._unfinished.get(row.member)
+                if known is not None or not self.has(row.member):
+                    known = known or Tombstone(row.member, 0, None, {})
+                    confirmed = {**known.confirmed, name_of(row.slot): row.minor}
+                    known = known._replace(confirmed=confirmed)
+                    self._unfinished = self._unfinished.replaced(row.member, known)
+
+    def _take_tombstone(self, row: Row) -> None:
+        id_, known = row.member, self._unfinished.get(row.member)
+        if not self.has(id_):
+            index = id_[0] << 8 | id_[1]
+            self._ids = self._ids.replaced(index, self._ids[index] + id_[2:])
+            self._count += 1
+        new = None
+        if row.major == 1:
+            new = Tombstone(id_, row.minor, row.body, {} if known is None else known.confirmed)
+        self.named += (new is not None) - (known is not None and known.name is not None)
+        self._unfinished = self._unfinished.replaced(id_, new)
 
     @property
     def keys(self) -> frozenset[bytes]:
@@ -165,45 +182,51 @@ class Erasures:
 
     def find(self, name: bytes) -> Tombstone | None:
         """The tombstone of a name, or None."""
-        if not self._tombstones:
+        if not self._count:
             return None
         for key in self._keys:
             id = id_of(name, key)  # noqa: A001 -- what everyone calls it
-            if id in self._tombstones:
+            if self.has(id):
                 return self.tombstone(id)
         return None
 
     def has(self, id: bytes) -> bool:  # noqa: A002 -- what everyone calls it
         """Whether there is a tombstone of this id."""
-        return id in self._tombstones
+        # Hashes are keyed, so a match across two neighbors is as unlikely as a collision.
+        return len(id) == HASH_BYTES and id[2:] in self._ids[id[0] << 8 | id[1]]
 
     def closed(self, name: bytes) -> bool:
         """Whether a name was erased."""
-        return bool(self._tombstones) and self.find(name) is not None
+        return self._count > 0 and self.find(name) is not None
 
     def tombstone(self, id: bytes) -> Tombstone:  # noqa: A002 -- what everyone calls it
         """A tombstone by its id."""
-        major, at_ms, name = self._tombstones[id]
-        return Tombstone(id, at_ms, name if major == 1 else None, self._confirmed.get(id, {}))
+        return self._unfinished.get(id) or Tombstone(id, 0, None, {})
 
     def all(self) -> list[Tombstone]:
-        """All tombstones."""
-        return [self.tombstone(id) for id in sorted(self._tombstones)]  # noqa: A001
+        """All tombstones. This takes time in proportion to their number."""
+        size = HASH_BYTES - 2
+        ids = (
+            index.to_bytes(2) + bucket[start : start + size]
+            for index, bucket in self._ids
+            for start in range(0, len(bucket), size)
+        )
+        return [*map(self.tombstone, sorted(ids))]
 
     def owed(self, agents: Iterable[str], agent: str) -> Owed:
         """The work that is left for one agent, in a ring of these agents."""
-        tombstones, ring = self.all(), frozenset(agents)
+        tombstones = [each for _, each in self._unfinished.items() if each.name is not None]
+        ring = frozenset(agents)
         unconfirmed: Counter[str] = Counter()
         ripe = []
         for each in tombstones:
             lacking = ring - each.confirmed.keys()
             unconfirmed.update(lacking)
-            if each.name is not None and ring and not lacking:
+            if ring and not lacking:
                 ripe.append(each.id)
         return Owed(
             frozenset(each.id for each in tombstones),
             frozenset(each.id for each in tombstones if agent in each.confirmed),
-            sum(each.name is not None for each in tombstones),
             tuple(ripe),
             unconfirmed,
         )
@@ -214,7 +237,7 @@ class Erasures:
 
     def forbids(self, row: Row) -> bool:
         """Whether a cell belongs to an erased name, and is taken from no peer."""
-        if not self._tombstones or row.space == ERASED_SPACE:
+        if not self._count or row.space == ERASED_SPACE:
             return False
         aside = aside_in(row)
         if aside is not None:

@@ -351,6 +351,8 @@ def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
         count = snapshot.count_totals(space, NEVER_MS)
     else:
         count = snapshot.count_members(space, TOTAL_MEMBERS_MAX)
+    if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
+        return _count_scored(snapshot, placed)
     away = [name for name in state.bans.hidden(placed.board.name) if not state.erased.closed(name)]
     standings = read_standings(snapshot, placed, away)
     return count - sum(standing is not None for standing in standings)

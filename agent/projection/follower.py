@@ -172,6 +172,9 @@ class Follower:
                 read_changes, after=after, limit=READ_ENTRIES_MAX, catalog=catalog
             )
         await self._project(changes, state.as_of(now_ms))
+        if changes.own and changes.to == view.state.lsn:  # equal content: share its memory
+            policy = replace(self.windows.policy, bans=view.state.bans, erased=view.state.erased)
+            self.windows.policy = policy
         return changes.head
 
     async def _project(self, changes: Changes, as_of: Mapping[str, int | None]) -> None:

@@ -21,11 +21,12 @@ from agent.replica.received import Import
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
+from agent.store.own_log import changes_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 ROWS_MAX = 2_000  # of one answer: one transaction, as a chunk of a peer
-SCANNED_AT_ONCE = 10_000
+READS_MAX = 10  # parts of the log that one answer covers
 HOLD_S = 1.0  # for which an answer waits for a change
 LOST_S = 3.0  # after which a shard that asks no more is not waited for
 RETRY_S = 0.2
@@ -61,13 +62,13 @@ class PolicyCopies:
         self._loop = BackgroundLoop("policy_copies", self._turn, retry_s=RETRY_S)
         self._copied_to = (0, 0)  # the log of shard 0, and up to where it is copied here
         self._seen = _policy_of(queue.state)
-        self._changed_lsn = queue.state.lsn
+        self._changed_lsn = self._seen_lsn = queue.state.lsn
         self._asked: dict[int, tuple[PolicyAsked, float]] = {}
         self._moved = asyncio.Event()
 
     def committed(self, commit: Commit) -> None:
         """Note a change of the policy. Called after each commit."""
-        policy = _policy_of(commit.state)
+        policy, self._seen_lsn = _policy_of(commit.state), commit.state.lsn
         if any(now is not before for now, before in zip(policy, self._seen, strict=True)):
             self._seen, self._changed_lsn = policy, commit.state.lsn
             self._wake()
@@ -122,7 +123,7 @@ class PolicyCopies:
                 while asked.lsn >= self._changed_lsn:
                     await self._moved.wait()
         if asked.lsn >= self._changed_lsn:
-            return PolicyRows(log, asked.lsn, [])
+            return PolicyRows(log, max(asked.lsn, self._seen_lsn), [])
         lsn, rows = await self._readers.read(lambda snapshot: _changes(snapshot, asked.lsn))
         return PolicyRows(log, lsn, rows)
 
@@ -133,13 +134,10 @@ def _policy_of(state: State) -> tuple[object, ...]:
 
 def _changes(snapshot: SqliteSnapshot, lsn: int) -> tuple[int, list[Row]]:
     """The next changes above an lsn, and up to where they go."""
-    found: list[tuple[int, Row]] = []
-    for space in (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE):
-        after = (b"", b"")
-        while cells := snapshot.stored_after(space, after, None, SCANNED_AT_ONCE):
-            after = cells[-1].row[1:3]
-            found += [(at, row) for row, _, at in cells if at > lsn and row.slot[0] != Kind.ACK]
-    found.sort(key=lambda change: change[0])
-    if len(found) <= ROWS_MAX:
-        return snapshot.newest_lsn, [row for _, row in found]
-    return found[ROWS_MAX - 1][0], [row for _, row in found[:ROWS_MAX]]
+    spaces, rows = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE), list[Row]()
+    for _ in range(READS_MAX):
+        lsn, found = changes_in(snapshot, spaces, lsn, snapshot.newest_lsn, ROWS_MAX - len(rows))
+        rows += [row for row in found if row.slot[0] != Kind.ACK]
+        if lsn >= snapshot.newest_lsn or len(rows) == ROWS_MAX:
+            break
+    return lsn, rows

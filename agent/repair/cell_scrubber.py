@@ -19,6 +19,7 @@ from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import REDACTED
 from agent.boards.possible import is_possible
 from agent.crdt.cell import Key
+from agent.crdt.fingerprint import is_intact
 from agent.crdt.space import is_own
 from agent.errors import ExchangeRefused, StoreError
 from agent.gossip.peer_connection import PeerConnection
@@ -362,9 +363,14 @@ class CellScrubber:
         """
 
         def read(snapshot: SqliteSnapshot) -> list[Key]:
-            own = [space for space in snapshot.spaces() if is_own(space)]
-            rows = (row for space in own for row in snapshot.rows_in(space))
-            return [row.key for row in rows if not is_possible(row)]
+            impossible: list[Key] = []
+            for space in filter(is_own, snapshot.spaces()):
+                after = START
+                while cells := snapshot.stored_after(space, after, None, CELLS_MAX):
+                    after = cells[-1].row[1:3]
+                    rows = (cell.row for cell in cells if is_intact(cell))
+                    impossible += [row.key for row in rows if not is_possible(row)]
+            return impossible
 
         await self._set_aside(await self.readers.read(read))
 

@@ -5,7 +5,7 @@ agent/retention/collector.py decides what is due.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.boards import erasures
 from agent.boards.due_marks import DueMark
@@ -18,6 +18,7 @@ from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, is_own
 from agent.crdt.total import Total, grown, total_of
 from agent.limits import INT64_MAX
+from agent.replica.exchange import Reading
 from agent.replica.join import Join
 from agent.replica.operation import Operation, StoreOperation
 from agent.replica.write_batch import WriteBatch
@@ -57,17 +58,44 @@ class SetRetentionMarks(Operation):
 
 @dataclass(frozen=True, slots=True)
 class ConfirmErasures(Operation):
-    """This agent has nothing of these names any more; by the ids of their tombstones."""
+    """This agent has nothing of these names any more; by the ids of their tombstones.
+
+    purged: none of its files holds them either.
+    """
 
     ids: tuple[bytes, ...]
+    purged: bool = False
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The cells of this agent's confirmations."""
+        return ReadSet({erasures.confirmation_cell(id_, batch.state.agent) for id_ in self.ids})
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the confirmations that are missing."""
-        keys = [erasures.confirmation_cell(id_, batch.state.agent) for id_ in self.ids]
-        missing = [key for key in keys if batch.value(key) is None]
-        for key in missing:
-            batch.write(key, (1, batch.now_ms, b""))
-        return bool(missing)
+        major, changed = erasures.PURGED if self.purged else erasures.CONFIRMED, False
+        for id_ in self.ids:
+            key = erasures.confirmation_cell(id_, batch.state.agent)
+            current = batch.value(key)
+            if current is None or current[0] < major:
+                batch.write(key, (major, batch.now_ms if current is None else current[1], b""))
+                changed = True
+        return changed
+
+
+@dataclass(frozen=True, slots=True)
+class MoveCursor(Operation):
+    """Store how far a stage of erasure has processed this agent's own log. Not replicated."""
+
+    cursor: int
+    lsn: int
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Move the cursor."""
+        state = batch.state
+        cursors = {log: at for log, at in state.cursors.items() if log != self.cursor}
+        cursors[self.cursor] = Reading(state.agent, self.lsn)
+        batch.state = replace(state, cursors=cursors)
+        return True
 
 
 @dataclass(frozen=True, slots=True)

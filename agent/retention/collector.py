@@ -13,9 +13,7 @@ again. An agent that was removed from the ring does nothing. An agent that has n
 marks and drops no names. Marks and lifted bans can't be undone, so they need a confirmed time
 (agent/ring_clock.py).
 
-Once its tombstone is here, no cell of an erased name is accepted. So one pass over the file finds
-all that is left. Each process makes that pass once for every tombstone, also for confirmed ones:
-the file may be an old copy.
+The stages of an erasure are in agent/retention/eraser.py.
 """
 
 from __future__ import annotations
@@ -29,23 +27,19 @@ from typing import TypeVar
 import structlog
 
 from agent.background_loop import BackgroundLoop
-from agent.boards.erasures import Erasures, Owed
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
-from agent.errors import StoreError, TallyringError
+from agent.errors import TallyringError
 from agent.replica.collection import (
-    ConfirmErasures,
     DeleteCells,
     DropSpaces,
-    ForgetNames,
     SetRetentionMarks,
 )
 from agent.replica.final_marks import MarkDiscarded
-from agent.replica.membership import Ring
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
 from agent.retention.due import Look, look, passing_marks
-from agent.retention.purge import Purge
+from agent.retention.eraser import Eraser
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.readers import Readers
@@ -53,14 +47,10 @@ from agent.store.readers import Readers
 logger = structlog.get_logger()
 Item = TypeVar("Item")
 
-DROP_CELLS = 100  # in one transaction, which delays a client's write by some 10 ms
-BATCH_MAX = 200  # marks, lifted bans or confirmations in one transaction
+BATCH_MAX = 200  # marks, or lifted bans in one transaction
 REST_MIN_S = 0.02  # between two chunks
 REST_TIMES = 4  # the pause after a chunk, as a multiple of the time that the chunk took
 LOOK_REST_TIMES = 10  # the same after a look at all windows
-VACUUM_REST_TIMES = 10  # the same after a vacuum
-VACUUM_RETRY_S = 60.0  # at least, after one that failed
-SCAN_CELLS_PER_S = 30_000.0  # searched for erased names: a fifth of a core
 
 
 @dataclass(slots=True)
@@ -123,7 +113,6 @@ class Collector:
         self._readers = readers
         self._confirmed_ms = confirmed_ms
         self._interval_s = interval_s
-        self._shown = shown
         self._has_shards = has_shards
         self._awaited_seeds = awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
@@ -133,12 +122,7 @@ class Collector:
         self._look_at = self._rested_at = 0.0
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
-        self._owed_of: tuple[Erasures, Ring] | None = None
-        self._owed = Owed()
-        self._pass: Purge | None = None
-        self._purged: set[bytes] = set()  # the tombstones of finished passes
-        self._unshown: list[tuple[int, bytes]] = []  # (lsn, tombstone) to be confirmed
-        self._needs_vacuum, self._vacuum_at, self._vacuum_error = False, 0.0, ""
+        self._eraser = Eraser(queue, readers, shown, self._drop, self._damaged)
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
 
@@ -152,20 +136,17 @@ class Collector:
 
     def status(self) -> CollectorStatus:
         """What is left to do, as of the last turn."""
-        # Once all agents have confirmed, names leave their tombstones and another VACUUM follows.
-        is_ending = self._needs_vacuum or (self._owed.named > 0 and not self._owed.unconfirmed)
         return CollectorStatus(
             len(self._collecting),
             self._look.held,
-            max(len(self._queue.state.erased) - len(self._purged), int(is_ending)),
-            self._owed.unconfirmed,
-            self._loop.error or self._vacuum_error,
+            self._eraser.purging(),
+            self._eraser.unconfirmed,
+            self._loop.error or self._eraser.vacuum_error,
         )
 
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
-        purging = len(self._queue.state.erased) > len(self._purged)
-        return self._changed or bool(self._collecting) or purging
+        return self._changed or bool(self._collecting) or self._eraser.unpurged() > 0
 
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""
@@ -177,8 +158,7 @@ class Collector:
         try:
             more = await self.turn()
         except TallyringError:  # the writer is busy, or the file can't be read now
-            self._pass = None  # the cells that the last step found may still be here
-            self._owed_of = None
+            self._eraser.abandon_pass()
             raise
         return self._rest_s if more else self._next_look_at() - asyncio.get_running_loop().time()
 
@@ -197,10 +177,13 @@ class Collector:
             self._changed = False
             self._look_at = now + self._interval_s
             await self._set_marks(state)
-            await self._handle_erasures(state)
+            await self._eraser.advance()
         collected = await self._collect()
-        purged = await self._purge()
-        return collected or purged
+        purge_rest_s = await self._eraser.purge()
+        self._rest_s = max(self._rest_s, purge_rest_s or 0.0)
+        self.counts.confirmed = self._eraser.confirmed
+        self.counts.forgotten = self._eraser.forgotten
+        return collected or purge_rest_s is not None
 
     # --- marks, bans ------------------------------------------------------------------------
 
@@ -242,9 +225,7 @@ class Collector:
                 self.counts.lifted += len(bans)
                 logger.debug("expired_bans_lifted", bans=len(bans))
 
-    async def _change(
-        self, operation: LiftExpiredBans | ConfirmErasures | ForgetNames | DeleteCells
-    ) -> bool:
+    async def _change(self, operation: LiftExpiredBans | DeleteCells) -> bool:
         return bool((await self._queue.submit(operation)).changed)
 
     # --- collecting -------------------------------------------------------------------------
@@ -277,73 +258,6 @@ class Collector:
         self.counts.dropped += len(keys) if changed else 0
         logger.debug("cells_deleted", cells=len(keys))
         return changed
-
-    # --- erasures ---------------------------------------------------------------------------
-
-    async def _handle_erasures(self, state: State) -> None:
-        """Note new tombstones, confirm those that were purged, and drop names from them."""
-        known = self._owed_of
-        if known is None or known[0] is not state.erased or known[1] is not state.ring:
-            agents = state.ring.names()
-            owed = await asyncio.to_thread(state.erased.owed, agents, state.agent)
-            self._needs_vacuum = self._needs_vacuum or owed.named < self._owed.named
-            self._owed, self._owed_of = owed, (state.erased, state.ring)
-        await self._confirm()
-        if state.caught_up:
-            for ids in _parts(self._owed.ripe):
-                await self._change(ForgetNames(tuple(ids)))
-                self.counts.forgotten += len(ids)
-            self._owed = self._owed._replace(ripe=())
-        loop = asyncio.get_running_loop()
-        if self._needs_vacuum and loop.time() >= self._vacuum_at:
-            began, rest_s = loop.time(), 0.0
-            try:
-                self._needs_vacuum, self._vacuum_error = not await self._readers.vacuum(), ""
-            except StoreError as error:  # no room for it, or writes could not wait
-                self._vacuum_error, rest_s = str(error), VACUUM_RETRY_S
-                logger.warning("vacuum_failed", error=str(error))
-            spent_s = loop.time() - began
-            self._vacuum_at = loop.time() + max(rest_s, VACUUM_REST_TIMES * spent_s)
-
-    async def _confirm(self) -> None:
-        """Confirm the tombstones whose names are gone from this file and from Redis."""
-        shown = [each for lsn, each in self._unshown if self._shown(lsn)]
-        if shown:
-            await self._readers.sweep()  # the tables have the names until then
-        for ids in _parts(shown):
-            await self._change(ConfirmErasures(tuple(ids)))
-            self.counts.confirmed += len(ids)
-        done = set(shown)
-        self._unshown = [each for each in self._unshown if each[1] not in done]
-
-    async def _purge(self) -> bool:
-        """Delete what the next step of a pass finds; returns whether there may be more.
-
-        Names that are erased while a pass runs wait for the next one, together.
-        """
-        if self._pass is None:
-            waiting = self._owed.ids - self._purged
-            if not waiting:
-                return False
-            self._pass = Purge(self._queue.state.erased, waiting)
-        purge = self._pass
-        left = await self._readers.read(purge.step)
-        self._rest_s = max(self._rest_s, left.looked / SCAN_CELLS_PER_S)
-        for start in range(0, len(left.cells), DROP_CELLS):
-            await self._drop(left.cells[start : start + DROP_CELLS])
-        for chunk in left.chunks:
-            await self._queue.submit(chunk)
-        purge.is_whole = purge.is_whole and self._damaged.isdisjoint(left.cells)
-        if purge.done:
-            self._pass = None
-            if not purge.is_whole:  # a later one finds the damaged cell again, when it is repaired
-                return False
-            self._purged |= purge.ids
-            self._needs_vacuum = True
-            lsn = self._queue.state.lsn
-            self._unshown += [(lsn, each) for each in sorted(purge.ids - self._owed.confirmed)]
-            await self._confirm()
-        return True
 
 
 def _watched(state: State) -> tuple[object, ...]:

@@ -10,7 +10,7 @@ accepted once its tombstone is here, so the part that was read stays clean.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
@@ -20,7 +20,7 @@ from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import is_row
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
-from agent.crdt.space import is_own
+from agent.crdt.space import ERASED_SPACE, is_own
 from agent.limits import SLOT_BYTES_MAX
 from agent.replica.final_marks import StoreFinalChunks
 from agent.store.finals import chunks_after
@@ -50,15 +50,13 @@ class Purge:
 
     Args:
         erased: all erasures; the pass reports every cell that one of them forbids.
-        ids: the tombstones for which the pass is made.
+        names: those for which the pass is made; None if some are unknown: then every cell is read.
     """
 
-    def __init__(self, erased: Erasures, ids: Collection[bytes]) -> None:
-        self.ids = frozenset(ids)
+    def __init__(self, erased: Erasures, names: Collection[bytes] | None) -> None:
         self._erased = erased
-        names = [erased.tombstone(each).name for each in sorted(ids)]
-        self._names = [name for name in names if name is not None]
-        self._everywhere = len(self._names) < len(names)
+        self._names = sorted(names or ())
+        self._everywhere = names is None
         self._space, self._after = b"", _START
         self._slot = b""
         self._scanned = False
@@ -69,17 +67,22 @@ class Purge:
     def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""
         if self._names:
-            return self._seek(snapshot)
+            cells: list[Key] = []
+            looked, spaces = 0, snapshot.spaces()
+            while self._names and looked < SPACES_MAX:
+                found = self._seek(snapshot, spaces)
+                cells, looked = cells + found.cells, looked + found.looked + 1
+            return PurgeStep(cells, looked)
         if not self._scanned:
             return self._scan(snapshot)
         return self._read_final(snapshot)
 
-    def _seek(self, snapshot: SqliteSnapshot) -> PurgeStep:
+    def _seek(self, snapshot: SqliteSnapshot, spaces: Sequence[bytes]) -> PurgeStep:
         """The cells of one name as a member, in the next spaces."""
         name = self._names[-1]
         cells: list[Key] = []
         looked = 0
-        for space in snapshot.spaces():
+        for space in spaces:
             if space < self._space:
                 continue
             after = (name, self._slot if space == self._space else b"")
@@ -117,7 +120,7 @@ class Purge:
     def _may_name(self, snapshot: SqliteSnapshot, space: bytes) -> bool:
         """Whether to read each cell of a space. All have the same rule, so the first one tells."""
         if self._everywhere:
-            return True
+            return space != ERASED_SPACE
         first = snapshot.stored_after(space, _START, None, 1)
         if not first or is_own(space):
             return False

@@ -119,6 +119,11 @@ class SqliteSnapshot(Tables):
     # --- the state ------------------------------------------------------------------------------
 
     @property
+    def view(self) -> View:
+        """What was committed since the tables were written."""
+        return self._view
+
+    @property
     def vv(self) -> Mapping[int, int]:
         """The version vector of this state, as far as a message holds it."""
         return newest_of(self.state.vv, self.state.inc)
@@ -544,7 +549,7 @@ def view_of(db: sqlite3.Connection) -> View:
         " commits FROM state"
     ).fetchone()
 
-    def rows_in(space: bytes) -> list[Row]:
+    def intact_rows(space: bytes) -> Iterator[Row]:
         """The rows of an own space, without damaged ones and impossible values."""
         cells = db.execute(
             "SELECT member, slot, major, minor, body, inc, seq, print FROM cells"
@@ -552,7 +557,7 @@ def view_of(db: sqlite3.Connection) -> View:
             (space,),
         )
         rows = ((row_of((space, *cell)), mark) for *cell, mark in cells)
-        return [row for row, mark in rows if is_row(row) and fits(row, mark) and is_possible(row)]
+        return (row for row, mark in rows if is_row(row) and fits(row, mark) and is_possible(row))
 
     cursors = db.execute("SELECT log, agent, lsn FROM cursors ORDER BY rowid")
     state = State(
@@ -565,8 +570,8 @@ def view_of(db: sqlite3.Connection) -> View:
         vv=newest_of(dict(db.execute("SELECT inc, seq FROM vv")), row[1]),
         times={},
         cursors={log: Reading(agent, lsn) for log, agent, lsn in cursors},
-        catalog=Catalog().with_rows(rows_in(BOARDS_SPACE)),
-        ring=Ring().with_rows(rows_in(RING_SPACE)),
+        catalog=Catalog().with_rows([*intact_rows(BOARDS_SPACE)]),
+        ring=Ring().with_rows([*intact_rows(RING_SPACE)]),
         boot=Boot(row[6], row[7]),
         retired_because=unpack_retirement(row[8]),
         seen=dict(db.execute("SELECT inc, seq FROM seen")),
@@ -577,9 +582,9 @@ def view_of(db: sqlite3.Connection) -> View:
         caught_up=bool(row[9]),
         records=row[10],
         touched_floor=row[4],
-        marks=RetentionMarks().with_rows(rows_in(MARKS_SPACE)),
-        bans=Bans().with_rows(rows_in(BANS_SPACE)),
-        erased=Erasures().with_rows(rows_in(ERASED_SPACE)),
+        marks=RetentionMarks().with_rows([*intact_rows(MARKS_SPACE)]),
+        bans=Bans().with_rows(intact_rows(BANS_SPACE)),
+        erased=Erasures().with_rows(intact_rows(ERASED_SPACE)),
         aside=_aside_of(db),
     )
     return View(state, row[12], row[11])

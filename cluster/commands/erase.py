@@ -80,6 +80,9 @@ def _receipt(answer: dict[str, Any]) -> Table:
     title = f"{safe(answer['member'])}: erased at {answer['erased_at']}, {state}"
     if answer.get("changed") and not answer.get("scored", True):
         title += "\nno score existed under this name here: check the spelling"
+    if answer["complete"] and "purged" in answer:
+        is_purged = answer["purged"]
+        title += "\npurged: " + ("the name is in no agent's files" if is_purged else "not yet")
     made = Table("agent", "region", "confirmed", title=title)
     for each in answer["confirmations"]:
         made.add_row(each["agent"], each["region"] or "", each["confirmed_at"] or "not yet")

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.boards.definition import Definition, check
+from agent.boards.erasures import PURGED, confirmation_cell
 from agent.boards.rules.base import Group
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind, slot_of_replica
@@ -55,6 +56,14 @@ async def nowhere(agent: Agent) -> bool:
 def unwritten(agent: Agent) -> bool:
     """Whether the bytes of the erased name stand nowhere in an agent's folder."""
     return ERASED.encode() not in bytes_of(agent.config.agent.data_dir.iterdir())
+
+
+async def purged_by(agent, names, member=ERASED):
+    """Whether an agent knows that a member's name is in no file of these agents."""
+    tombstone = agent.queue.state.erased.find(member.encode())
+    keys = [confirmation_cell(tombstone.id, name) for name in names]
+    values = await agent.readers.read(lambda snapshot: snapshot.values_of(keys))
+    return [value[0] for value in values.values()] == [PURGED] * len(names)
 
 
 async def candidates(agent: Agent) -> set[bytes]:
@@ -141,7 +150,7 @@ async def test_a_new_member_of_a_ring_purges_and_confirms(tmp_path: Path) -> Non
         await eventually(
             lambda: c.collector.status().unconfirmed == {} and c.queue.state.erased.all()
         )
-        await ring.all(lambda agent: "c" in agent.queue.state.erased.all()[0].confirmed)
+        await ring.all(partial(purged_by, names="abc"))
         await ring.all(nowhere)
 
 
@@ -194,3 +203,36 @@ async def test_a_name_counts_as_purging_until_the_last_vacuum(tmp_path, monkeypa
         monkeypatch.undo()
         await eventually(lambda: a.collector.status().purging == 0)
         assert ERASED.encode() not in bytes_of((tmp_path / "a").glob("tallyring.db*"))
+
+
+async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monkeypatch):
+    async with ring_of(tmp_path, ("a",)) as ring:
+        a = ring.agents["a"]
+        await a.do(entry(ERASED))
+        await a.do(Erase(ERASED.encode(), b"k" * 16))
+        await eventually(partial(purged_by, a, "a"))
+        await eventually(lambda: a.queue.state.cursors.get(-2) == a.queue.state.cursors[-1])
+        await ring.stop("a")
+        repeated = []
+        monkeypatch.setattr("agent.retention.purge.Purge.step", lambda *_: repeated.append(1))
+        monkeypatch.setattr("agent.store.sqlite.SqliteStore.vacuum", lambda _: repeated.append(2))
+        a = await ring.start("a")
+        await eventually(lambda: a.collector.status().purging == 0)
+        assert repeated == []
+        assert a.queue.state.erased.closed(ERASED.encode())
+
+
+async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path):
+    async with ring_of(tmp_path, ("a", "b")) as ring:
+        a = ring.agents["a"]
+        await a.do(entry(ERASED, "key"))
+        await same_state(ring)
+        await a.do(Erase(ERASED.encode(), b"k" * 16))
+
+        async def purged():
+            await a.do(Erase(b"p%d" % len(a.queue.state.erased), bytes(16)))
+            return await purged_by(a, "ab")
+
+        await eventually(purged, 60.0)
+        for agent in ring.agents.values():
+            assert unwritten(agent)

@@ -7,11 +7,12 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.erasures import confirmation_cell, id_of, pseudonym
 from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
+from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
 from agent.entry import Entry
-from agent.errors import Malformed, MemberErased, Refused, Unavailable
+from agent.errors import Malformed, MemberErased, Refused, TooLarge
 from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames
 from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, Retract
@@ -160,7 +161,7 @@ def test_a_tombstone_keeps_its_name_until_all_have_confirmed() -> None:
     assert a.state.erased.owed("ab", "a").ripe == ()
     meet(a, b)
     owed = a.state.erased.owed("ab", "a")
-    assert (owed.ripe, owed.unconfirmed, owed.named) == ((its,), {}, 1)
+    assert (owed.ripe, owed.unconfirmed, a.state.erased.named) == ((its,), {}, 1)
     assert a.changed(ForgetNames((its,)))
     assert not a.changed(ForgetNames((its,)))
     meet(a, b)
@@ -169,7 +170,9 @@ def test_a_tombstone_keeps_its_name_until_all_have_confirmed() -> None:
     assert b.refused("b", Entry("m", add=1)).code == "member_erased"
     stone = b.state.erased.find(b"m")
     assert stone is not None
-    assert (stone.name, stone.confirmed) == (None, {"a": NOW_MS, "b": NOW_MS})
+    assert stone.name is None
+    stored = b.store.load(ReadSet({confirmation_cell(its, name) for name in "ab"})).cells
+    assert [row.minor for row in stored.values()] == [NOW_MS, NOW_MS]
     assert confirmation_cell(its, "a") in b.cells()
 
 
@@ -200,7 +203,21 @@ def test_erasures_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.replica.moderation.ERASURES_MAX", 1)
     (a,) = three(DAILY, names="a")
     a.must(Erase(b"m", KEY_16))
-    assert isinstance(refusal(a, Erase(b"n", KEY_16)), Unavailable)
+    assert isinstance(refusal(a, Erase(b"n", KEY_16)), TooLarge)
+
+
+def test_finished_erasures_stay_closed_and_earlier_states_are_unchanged():
+    (a,) = three(DAILY, names="a")
+    names = [b"p%d" % number for number in range(2_000)]
+    a.must(*(Erase(name, KEY_16) for name in names[:1_000]))
+    before = a.state.erased
+    a.must(*(Erase(name, KEY_16) for name in names[1_000:]))
+    a.must(ForgetNames(tuple(each.id for each in a.state.erased.all())))
+    erased = a.state.erased
+    assert (len(erased), erased.named, len(before), before.named) == (2_000, 0, 1_000, 1_000)
+    assert [*filter(before.closed, names)] == names[:1_000]
+    assert all(map(erased.closed, names))
+    assert not any(erased.closed(name + b"x") for name in names)
 
 
 @pytest.mark.parametrize("expired", [False, True])

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from agent.boards.definition import Definition
+from agent.boards.erasures import tombstone_cell
 from agent.boards.possible import ASIDE, BOUNDS, Aside, aside_in, is_possible, set_aside
 from agent.boards.windows.series import KEYS
 from agent.crdt import idempotency_record
@@ -273,7 +274,7 @@ def test_erased_names_leave_what_was_set_aside(monkeypatch: pytest.MonkeyPatch) 
     a, _ = three(SUM, names="ab")
     erased = a.state.erased
     monkeypatch.setattr(type(erased), "closed", lambda _self, name: name == b"gone")
-    erased._tombstones[b"some"] = (1, 0, b"gone")
+    erased.take(Row(*tombstone_cell(bytes(16)), 1, 0, b"gone", 0, 0))
     wrong = counted(a, INT64_MAX)
     for row, forbidden in (
         (wrong, False),

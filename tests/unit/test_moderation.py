@@ -18,7 +18,7 @@ from agent.crdt.space import BANS_SPACE, Space, encode_space
 from agent.entry import Entry
 from agent.errors import TooLarge
 from agent.limits import HISTORY_BANS_MAX
-from agent.replica.moderation import Erase, SetBan
+from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.replica.operation import Operation
 from agent.store import committer
 from tests.unit.core_agents import (
@@ -243,7 +243,8 @@ def test_banned_members_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     (a,) = three(DAILY, names="a")
     a.must(ban(b"m"), ban(b"n"))
     assert isinstance(refusal(a, ban(b"o")), TooLarge)
-    assert a.changed(ban(b"m", "other")), "one that is remembered may be banned elsewhere, too"
+    a.must(LiftBan(b"m", a.state.bans.of(b"m")[0].board, "", "ops"))
+    assert a.changed(ban(b"o")), "a lifted ban frees its place"
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x93\x01", b"\x91\xa1x"])
