@@ -18,6 +18,7 @@ from rich.console import Console
 from bench import writes
 from bench.catch_up import catch_up
 from bench.closing import closing
+from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
 from bench.faults import faults
 from bench.figures import Figure, show
@@ -53,7 +54,8 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
     "refill": refill,
 }
 INCREMENTAL = {
-    each.__name__: each for each in (match, expiry, maintenance, peer, regions, footprint, imports)
+    each.__name__: each
+    for each in (match, expiry, maintenance, erasures, peer, regions, footprint, imports)
 } | {"catch-up": catch_up}
 GROUPS = (
     *INCREMENTAL,

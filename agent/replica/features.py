@@ -16,6 +16,7 @@ CALENDARS = "calendars"  # `year` windows, `week_start` and `reset_hour`
 AUTHORS = "authors"  # a correction records the name of its token
 DISCOUNTS = "discounts"  # discounts that overlap corrections and duplicates subtract once
 IMPORTED_DATA = "imported_data"  # an imported score carries `data`
+LARGE_MODERATION = "large_moderation"  # over 200,000 erasures or active bans
 SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
 
 FEATURES = frozenset(
@@ -29,6 +30,7 @@ FEATURES = frozenset(
         AUTHORS,
         DISCOUNTS,
         IMPORTED_DATA,
+        LARGE_MODERATION,
         SHARD_FINALS,
     }
 )

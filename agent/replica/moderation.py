@@ -10,11 +10,14 @@ from agent.boards.rules.base import ReadSet
 from agent.crdt import flag
 from agent.crdt.cell import Key, Value
 from agent.entry import ERASED_ACTOR
-from agent.errors import Malformed, MemberErased, TooLarge, Unavailable
+from agent.errors import Malformed, MemberErased, TooLarge
 from agent.limits import BANS_MAX, ERASURES_MAX
+from agent.replica.features import LARGE_MODERATION
 from agent.replica.join import Join
 from agent.replica.operation import Operation
 from agent.replica.write_batch import WriteBatch
+
+UNGATED_MAX = 200_000  # the bans, and the erasures, that agents without LARGE_MODERATION support
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +63,11 @@ class SetBan(Operation):
     def apply(self, batch: WriteBatch) -> bool:
         """Write the ban unless it stands already."""
         _check_not_erased(batch, self.member)
-        if len(batch.state.bans) >= BANS_MAX and not batch.state.bans.of(self.member):
-            raise TooLarge(f"bans: the lifetime limit of {BANS_MAX} banned members is reached")
         current = batch.value(bans.ban_key(self.member, self.board))
+        if batch.state.bans.standing >= BANS_MAX and not flag.is_on(current):
+            raise TooLarge(f"bans: the limit of {BANS_MAX} active bans is reached")
+        if batch.state.bans.standing >= UNGATED_MAX and not flag.is_on(current):
+            batch.state.ring.require(LARGE_MODERATION)
         new = bans.banned(current, self.until_ms, self.reason, self.by, batch.now_ms)
         if current is not None and flag.is_on(current):
             old_ban, new_ban = bans.ban_of("", current), bans.ban_of("", new)
@@ -142,8 +147,9 @@ class Erase(Operation):
         if self.name.startswith(ERASED_ACTOR):
             raise Malformed("member: the prefix '~erased:' is reserved for erased names")
         if len(erased) >= ERASURES_MAX:
-            detail = f"erasures: the lifetime limit of {ERASURES_MAX} is reached"
-            raise Unavailable("busy", detail)
+            raise TooLarge(f"erasures: the lifetime limit of {ERASURES_MAX} is reached")
+        if len(erased) >= UNGATED_MAX:
+            batch.state.ring.require(LARGE_MODERATION)
         key = erased.key
         if key is None:
             key = self.key
