@@ -1,4 +1,4 @@
-"""Runs one agent: opens its files and ports, builds its parts, and runs their loops."""
+"""Runs one agent process: opens its files and ports, assembles it, and runs its loops."""
 
 from __future__ import annotations
 
@@ -17,56 +17,32 @@ from dataclasses import replace
 from functools import partial
 from io import FileIO, TextIOWrapper
 from pathlib import Path
-from random import SystemRandom
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 from aiohttp import web
 
 from agent import event_loop
-from agent.api.history import take_samples
 from agent.api.http.tls_site import TlsSite
 from agent.api.probes import wait_for_leaving_shards
 from agent.api.server import AgentServer
 from agent.api.services import Services
+from agent.assembly import Resources, assemble
 from agent.config import Config
 from agent.crdt import hybrid_clock
-from agent.errors import ConfigError, Indefinite, Refused, StoreError, Unavailable, first_error
-from agent.finals.certifier import Certifier
-from agent.finals.peer_calls import FinalCalls
-from agent.gossip.client import Client
-from agent.gossip.exchange_server import ExchangeServer
-from agent.gossip.frame import Kind
-from agent.gossip.gossip import Gossip
-from agent.gossip.leaving import Leaving
-from agent.gossip.peers import Peers
+from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
-from agent.gossip.roster import roster_handler
-from agent.gossip.snapshots import SnapshotServer
-from agent.projection.projector import Projector
-from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore
-from agent.ranks.reads import Ranks
-from agent.region.known_regions import share_regions
-from agent.region.merged_ranks import MergedRanks
-from agent.region.shard_client import Shards
-from agent.repair.audit import Auditor
-from agent.repair.cell_scrubber import CellScrubber
-from agent.repair.range_calls import Ranges
-from agent.repair.redis_scrubber import RedisScrubber
-from agent.replica.exchange import ChunkLimits
-from agent.retention.collector import Collector
 from agent.ring_clock import RingClock
 from agent.startup.begin import begin
 from agent.startup.bootstrap import bootstrap
 from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Commit, Committer
+from agent.store.committer import Committer
 from agent.store.disk import Disk
 from agent.store.identity import Identity, identity_of, new_identity
 from agent.store.lock import DATABASE, locked
 from agent.store.manual_clock import ManualClock
 from agent.store.private import UMASK, exposed, make_private
-from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, file_id, read_token, write_token
 from agent.tls import tls_of
@@ -87,7 +63,6 @@ GC_THRESHOLDS = (20_000, 20, 20)
 SHUTDOWN_S = 5.0
 LISTEN_BACKLOG = 1024
 DISK_CHECK_S = 1.0
-ANNOUNCE_AGAIN_S = 1.0
 TRACES_TO = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
 
 
@@ -203,82 +178,30 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
 
 
 async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event) -> None:
-    """Build the parts, run their loops until cancelled, and close everything in reverse order."""
+    """Assemble the agent, run its loops until cancelled, and close everything in reverse order."""
     async with AsyncExitStack() as stack:
         opened = await _open(stack, config, local_shards[0])
-        config, ring_clock, server, runner, ring_secrets, rank_store, store, disk, tracing = opened
-        now_ms = ring_clock.now_ms
-        readers, counting = Readers(store), Readers(store)
-        stack.callback(readers.close)
-        stack.callback(counting.close)
-        committer = Committer(store, new_identity, config.agent.facts_max)
-        clock = _manual_clock(config, committer)
-        listeners: list[Callable[[Commit], None]] = []
-        tell = partial(_tell, listeners)
-        queue = CommitQueue(committer, clock.now_ms if clock else now_ms, tell, counting)
-        queue.start()
-        stack.push_async_callback(queue.stop)
-        peers = Peers(config, ring_secrets, queue, readers, ring_clock)
-        projector = build_projector(peers, rank_store, clock)
-        limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
-        client = Client.for_agent(config, tracing)
-        stack.push_async_callback(client.close)
-        gossip = Gossip(peers, client, limits, SystemRandom())
-        ranges, cell_scrubber, auditor = build_repair(stack, peers, client, rank_store, projector)
-        collector = build_collector(stack, peers, clock, projector)
-        certifier, finals = build_certifier(stack, peers, client, clock)
-        redis_scrubber = build_redis_scrubber(stack, peers, rank_store, projector)
-        exchange_server, snapshots = build_exchange_server(peers, limits, ranges, finals)
-        shards, ranks = build_ranks(stack, peers, rank_store, projector, local_shards)
-        services = Services(
-            config=config,
-            queue=queue,
-            readers=readers,
-            ranks=ranks,
-            projector=projector,
-            now_ms=now_ms,
-            answer=exchange_server.answer,
-            peers=peers,
-            leaving=Leaving(peers),
-            cell_scrubber=cell_scrubber,
-            auditor=auditor,
-            collector=collector,
-            certifier=certifier,
-            redis_scrubber=redis_scrubber,
-            clock=clock,
-            shards=shards,
+        config = opened.config
+        committer = Committer(opened.store, new_identity, config.agent.facts_max)
+        agent = assemble(
+            stack,
+            config,
+            Resources(opened.store, committer, opened.rank_store, opened.secrets, opened.clock),
+            manual_clock=_manual_clock(config, committer),
+            local_shards=local_shards,
+            tracing=opened.tracing,
         )
-        listeners += [
-            gossip.committed,
-            services.leaving.committed,
-            services.counts.committed,
-            services.policy.committed,
-            projector.committed,
-            cell_scrubber.committed,
-            collector.committed,
-            certifier.committed,
-        ]
-        announced = await _announce(peers, cell_scrubber)
-        server.serve(services)
-        stack.push_async_callback(runner.cleanup)  # ends before what it needs
+        services = agent.services
+        await agent.announce()
+        opened.server.serve(services)
+        stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)
-        async with asyncio.TaskGroup() as loops:
-            for loop in (
-                *(queue.watch(), readers.watch(), _watch_disk(disk, queue), take_samples(services)),
-                *(projector.run(), rank_store.run(), services.live.run(), redis_scrubber.run()),
-                *(gossip.run(), snapshots.run(), cell_scrubber.run(), auditor.run()),
-                *(collector.run(), certifier.run(), _end_when_left(services, left)),
-                *(services.policy.run(), services.overload.run(), share_regions(services)),
-                ranks.sets.health.run(),
-                services.disk.watch(readers, committer, config.agent.disk_free_min_bytes),
-                *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
-            ):
-                loops.create_task(loop)
-
-
-def _tell(listeners: Sequence[Callable[[Commit], None]], commit: Commit) -> None:
-    for listener in listeners:
-        listener(commit)
+        async with asyncio.TaskGroup() as tasks:
+            for loop in agent.loops.values():
+                tasks.create_task(loop())
+            tasks.create_task(services.live.run())
+            tasks.create_task(_watch_disk(opened.disk, services.queue))
+            tasks.create_task(_end_when_left(services, left))
 
 
 def start_tracing(agent: str) -> Tracing | None:
@@ -292,24 +215,6 @@ def start_tracing(agent: str) -> Tracing | None:
         log.warning("no_traces", hint="install the 'otel' extra")
         return None
     return Tracing(agent)
-
-
-async def _announce(peers: Peers, cell_scrubber: CellScrubber) -> bool:
-    """Write this agent's own cell in the ring; returns whether that was possible."""
-    try:
-        await cell_scrubber.set_own_aside()
-        await peers.queue.submit(peers.announcement())
-    except (Refused, Indefinite) as error:
-        log.warning("announcement_failed", error=str(error))
-        return False
-    return True
-
-
-async def _announce_again(peers: Peers, cell_scrubber: CellScrubber, done: bool) -> None:
-    """Announce again until the disk has room, or the agent's own damaged cell is repaired."""
-    while not done:
-        await asyncio.sleep(ANNOUNCE_AGAIN_S)
-        done = await _announce(peers, cell_scrubber)
 
 
 async def _end_when_left(services: Services, left: asyncio.Event) -> None:
@@ -423,144 +328,3 @@ def _configure_logging(level: str) -> None:
         logger_factory=structlog.WriteLoggerFactory(errors),
         cache_logger_on_first_use=True,
     )
-
-
-def build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | None) -> Projector:
-    """The projector, which fills the region's Redis."""
-    queue = peers.queue
-    return Projector(
-        config=peers.config,
-        readers=peers.readers,
-        state=lambda: queue.state,
-        client=rank_store.writes,
-        now_ms=peers.now_ms,
-        board_now_ms=clock.now_ms if clock else None,
-    )
-
-
-def build_ranks(
-    stack: AsyncExitStack,
-    peers: Peers,
-    rank_store: RankStore,
-    projector: Projector,
-    local_shards: Sequence[int] = (),
-) -> tuple[Shards, Ranks]:
-    """The region's shards, and the rank reads over all of them."""
-    shards = Shards(peers.config, peers.secrets.current, local_shards)
-    stack.push_async_callback(shards.close)
-    parts = peers.config, rank_store.reads, peers.readers, projector, rank_store.replica
-    return shards, Ranks(*parts) if shards.count == 1 else MergedRanks(shards, *parts)
-
-
-def build_repair(
-    stack: AsyncExitStack,
-    peers: Peers,
-    client: Client,
-    rank_store: RankStore,
-    projector: Projector,
-) -> tuple[Ranges, CellScrubber, Auditor]:
-    """The comparison of cells with peers, and the two that use it: scrubber and audit."""
-    readers = _open_readers(stack, peers)
-    ranges = Ranges(peers, client, readers)
-    cell_scrubber = CellScrubber(peers, ranges, readers)
-    return ranges, cell_scrubber, Auditor(peers, cell_scrubber, rank_store.reads, projector)
-
-
-def build_redis_scrubber(
-    stack: AsyncExitStack, peers: Peers, rank_store: RankStore, projector: Projector
-) -> RedisScrubber:
-    """The scrubber that compares the region's Redis with SQLite."""
-    config = peers.config
-    return RedisScrubber(
-        readers=_open_readers(stack, peers),
-        client=rank_store.reads,
-        projector=projector,
-        now_ms=peers.now_ms,
-        round_s=config.projection.patrol_s,
-        scan_s=config.projection.scan_s,
-    )
-
-
-def build_collector(
-    stack: AsyncExitStack, peers: Peers, clock: ManualClock | None, projector: Projector
-) -> Collector:
-    """The garbage collector."""
-
-    def shown(lsn: int) -> bool:
-        status = projector.status()
-        follows = status.phase == Phase.FOLLOWING and status.lsn >= lsn
-        return follows or status.phase == Phase.WAITING  # another agent fills this Redis
-
-    confirmed_ms = _confirmed_time(peers, clock)
-
-    def retention_ms() -> int | None:
-        # An agent that wrongly believes it is alone would expire data for the whole ring.
-        isolated = len(peers.state.ring.agents) <= 1 and peers.awaited_seeds()
-        return None if isolated else confirmed_ms()
-
-    collector = Collector(
-        queue=peers.queue,
-        readers=_open_readers(stack, peers),
-        confirmed_ms=retention_ms,
-        interval_s=peers.config.keeping.interval_s,
-        shown=shown,
-        has_shards=peers.config.ring.shards > 1,
-        awaited_seeds=peers.awaited_seeds,
-    )
-    peers.dropping = collector.dropping
-    return collector
-
-
-def build_certifier(
-    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None
-) -> tuple[Certifier, FinalCalls]:
-    """The certifier of finals, and the calls by which it fetches them from peers."""
-    calls = FinalCalls(peers, client, peers.readers)
-    confirmed_ms = _confirmed_time(peers, clock)
-    certifier = Certifier(
-        queue=peers.queue,
-        readers=_open_readers(stack, peers),
-        promises=lambda: confirmed_ms() is not None,
-        fetch=calls.fetch,
-        interval_s=peers.config.keeping.interval_s,
-        awaited_seeds=peers.awaited_seeds,
-        has_shards=peers.config.ring.shards > 1,
-    )
-    return certifier, calls
-
-
-def build_exchange_server(
-    peers: Peers, limits: ChunkLimits, ranges: Ranges, finals: FinalCalls
-) -> tuple[ExchangeServer, SnapshotServer]:
-    """The server of peers' calls, with a handler for each kind, and that of snapshots."""
-    agent = peers.config.agent
-    snapshots = SnapshotServer(
-        peers=peers,
-        database=agent.data_dir / DATABASE,
-        now_ms=peers.now_ms,
-        room=agent.disk_free_min_bytes,
-    )
-    server = ExchangeServer(
-        peers,
-        limits,
-        {
-            Kind.ROSTER: roster_handler(peers),
-            Kind.SNAPSHOT: snapshots.offer,
-            Kind.PART: snapshots.part,
-            Kind.RANGE: ranges.answer,
-            Kind.FINAL: finals.answer,
-        },
-    )
-    return server, snapshots
-
-
-def _confirmed_time(peers: Peers, clock: ManualClock | None) -> Callable[[], int | None]:
-    """The boards' time where it is confirmed. A manual clock always is."""
-    return peers.confirmed_ms if clock is None else clock.now_ms
-
-
-def _open_readers(stack: AsyncExitStack, peers: Peers) -> Readers:
-    """Readers of the agent's file for one part alone: its scans hold up no other part."""
-    readers = Readers(peers.readers.store)
-    stack.callback(readers.close)
-    return readers

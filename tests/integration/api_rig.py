@@ -1,19 +1,18 @@
 """An agent's HTTP API in this process, with a real SQLite file, Valkey and socket.
 
-Only gossip is absent. Every answer that passes through `Api.call` is checked against the OpenAPI
-document that the agent itself gives out.
+It has the production wiring, but calls no peers. Every answer that passes through `Api.call` is
+checked against the OpenAPI document that the agent itself gives out.
 """
 
 from __future__ import annotations
 
-import asyncio
 import io
 import json
 import os
 import re
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -29,38 +28,29 @@ from agent.api.http.openapi import encoded
 from agent.api.routes import ROUTES
 from agent.api.server import AgentServer
 from agent.api.services import Services
+from agent.assembly import Assembly, Resources, assemble
 from agent.config import Config, parse
 from agent.crdt.cell import Row
-from agent.finals.certifier import Certifier
-from agent.gossip.client import Client
-from agent.gossip.leaving import Leaving
 from agent.gossip.peer_connection import PeerConnection
-from agent.gossip.peers import Peers
 from agent.gossip.ring_secret import Secrets
-from agent.projection.projector import Projector
-from agent.ranks.client import RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.rank_store import RankStore
-from agent.ranks.reads import Ranks
 from agent.region.region import window_of
-from agent.repair.audit import Auditor
-from agent.repair.cell_scrubber import CellScrubber
-from agent.repair.range_calls import Ranges
-from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import Chunk
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
-from agent.replica.ring_changes import Announce, CaughtUp
-from agent.retention.collector import Collector
+from agent.replica.ring_changes import CaughtUp
 from agent.ring_clock import RingClock
 from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Commit, Committer
+from agent.store.committer import Committer
 from agent.store.identity import Identity, new_identity
 from agent.store.manual_clock import ManualClock
 from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from tests.integration.json_schema import faults
+from tests.integration.loops import running_loops
 
+CALL_PEERS = ("gossip", "cell_scrubber", "auditor")  # never run: tests invent peers and their URLs
 DOCUMENT: dict[str, Any] = msgspec.json.decode(encoded(ROUTES))
 _PATHS = [
     (re.compile(re.sub(r"\{\w+\}", "[^/]+", path)), operations)
@@ -173,7 +163,8 @@ def config_of(
     return parse(
         {
             "agent": {"region": "eu", "name": "eu-1", "data_dir": str(folder)},
-            "ring": {"name": "test", "secret_file": str(secret)},
+            "ring": {"name": "test", "secret_file": str(secret), "advertise": "http://127.0.0.1:1"},
+            "keeping": {"interval_s": 0.05},
             "auth": auth,
             "projection": {"sliding_s": 0.2, "trend_s": 0.2},
             "api": {"origins": list(origins)},
@@ -188,61 +179,34 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def echo(message: bytes) -> tuple[int, str, bytes]:
-    """Stands for gossip: the peers' door hands on what it was given."""
-    return 200, "application/octet-stream", message
-
-
-async def nobody_has_it(_space: bytes, _hash: bytes, _number: int) -> bytes | None:
-    """Stands for gossip: there is no other agent that could have a final's rows."""
-    return None
-
-
-async def _begin(queue: CommitQueue) -> None:
-    queue.start()
-    await queue.submit(Announce("eu", "http://127.0.0.1:1"))
-    await queue.submit(CaughtUp())  # what gossip finds out where there are no others
-
-
-class Heard(list[Callable[[Commit], None]]):
-    """Whoever is told of each commit."""
-
-    def __call__(self, commit: Commit) -> None:
-        for listener in self:
-            listener(commit)
-
-
-def _peers(config: Config, queue: CommitQueue, readers: Readers) -> Peers:
-    """What is known of other agents: nothing but one replay."""
-    secrets = Secrets(config.ring.secret_file, time.monotonic)
-    peers = Peers(config, secrets, queue, readers, RingClock(now_ms, now_ms, 0))
-    peers.refused["replay"] = 1
-    return peers
-
-
-async def _serve(services: Services) -> tuple[web.ServerRunner, str]:
-    """A server on a free port, and its URL."""
+async def _serve(stack: AsyncExitStack, services: Services) -> str:
+    """Serve the API on a free port and return its URL."""
     server = AgentServer(services.config.api.origins)
     server.serve(services)
     runner = web.ServerRunner(server)
     await runner.setup()
+    stack.push_async_callback(runner.cleanup)
     await web.TCPSite(runner, "127.0.0.1", 0).start()
-    return runner, f"http://127.0.0.1:{runner.addresses[0][1]}"
+    return f"http://127.0.0.1:{runner.addresses[0][1]}"
 
 
-def _repairing(
-    peers: Peers, client: Client, ranks: RankClient, projector: Projector
-) -> dict[str, Any]:
-    """What compares cells with peers and with Redis; nothing of it runs here."""
-    readers = peers.readers
-    ranges = Ranges(peers, client, readers)
-    scrubber = CellScrubber(peers, ranges, readers)
-    times = {"round_s": 60.0, "scan_s": 86_400.0}
-    return {
-        "cell_scrubber": scrubber,
-        "auditor": Auditor(peers, scrubber, ranks, projector),
-        "redis_scrubber": RedisScrubber(readers, ranks, projector, now_ms, **times),
-    }
+async def start_agent(
+    stack: AsyncExitStack, config: Config, redis_url: str, clock: ManualClock | None = None
+) -> Assembly:
+    """Assemble and announce an agent that is alone in its ring. Its loops are not running yet."""
+    identity = Identity(config.ring.name, config.name, "eu", *new_identity(now_ms(), 0))
+    store = SqliteStore(config.agent.data_dir / "tallyring.db", identity)
+    stack.callback(store.close)
+    store.begin(nonce=7)
+    ranks = RankStore(redis_url, 20.0, None, config.served[0])
+    stack.push_async_callback(ranks.close)
+    secrets = Secrets(config.ring.secret_file, time.monotonic)
+    committer, ring_clock = Committer(store, new_identity), RingClock(now_ms, now_ms, 0)
+    resources = Resources(store, committer, ranks, secrets, ring_clock)
+    agent = assemble(stack, config, resources, manual_clock=clock)
+    await agent.announce()
+    await agent.services.queue.submit(CaughtUp())  # what gossip finds out where there are no others
+    return agent
 
 
 @asynccontextmanager
@@ -253,69 +217,32 @@ async def running_api(
     *,
     plain_url: str = "",
     keeps: bool = False,
+    stopped: Iterable[str] = (),
     **access: Any,
 ) -> AsyncIterator[Api]:
     """An agent without gossip, its socket open, until the end of the block.
 
     It starts a Valkey, unless `redis_url` names a server. `plain_url`: the server that tests read
     directly, where that URL is of a cluster. `keeps`: it closes, certifies and collects windows.
+    `stopped`: background loops that the test drives itself.
     """
-    config = config_of(folder, **access)
-    server = EmbeddedValkey(folder, 0)
-    if not redis_url:
-        await server.start()
-        redis_url = server.url
-    path = folder / "tallyring.db"
-    store = SqliteStore(path, Identity("test", "eu-1", "eu", *new_identity(now_ms(), 0)))
-    store.begin(nonce=7)
-    readers = Readers(store)
-    heard = Heard()
-    boards_own = None if clock is None else clock.now_ms
-    queue = CommitQueue(Committer(store, new_identity), boards_own or now_ms, heard)
-    ranks = RankStore(redis_url, 20.0, None)
-    plain = Redis.from_url(plain_url or redis_url)
-    projector = Projector(
-        config, readers, lambda: queue.state, ranks.writes, now_ms, board_now_ms=boards_own
-    )
-    peers, client = _peers(config, queue, readers), Client(config.gossip)
-    collector = Collector(queue, readers, boards_own or now_ms, 0.05)
-    certifier = Certifier(queue, readers, lambda: True, nobody_has_it, 0.05)
-    services = Services(
-        config=config,
-        queue=queue,
-        readers=readers,
-        ranks=Ranks(config, ranks.reads, readers, projector),
-        projector=projector,
-        now_ms=now_ms,
-        answer=echo,
-        peers=peers,
-        leaving=Leaving(peers),
-        **_repairing(peers, client, ranks.reads, projector),
-        collector=collector,
-        certifier=certifier,
-        clock=clock,
-    )
-    heard += [services.counts.committed, services.leaving.committed, projector.committed]
-    heard += [collector.committed, certifier.committed] if keeps else []
-    await _begin(queue)
-    runner, url = await _serve(services)
-    try:
-        async with asyncio.TaskGroup() as tasks, aiohttp.ClientSession() as session:
-            parts = [projector, services.live, *((collector, certifier) if keeps else ())]
-            running = [tasks.create_task(part.run()) for part in parts]
-            yield Api(url, session, queue, readers, plain, services, clock, peers.links)
-            for task in running:
-                task.cancel()
-    finally:
-        await runner.cleanup()
-        await client.close()
-        await queue.stop()
-        readers.close()
-        store.close()
-        await plain.aclose()
-        await ranks.close()
-        if server.url == redis_url:
-            await server.stop()
+    async with AsyncExitStack() as stack:
+        config = config_of(folder, **access)
+        if not redis_url:
+            server = EmbeddedValkey(folder, 0)
+            await server.start()
+            stack.push_async_callback(server.stop)
+            redis_url = server.url
+        plain = await stack.enter_async_context(Redis.from_url(plain_url or redis_url))
+        agent = await start_agent(stack, config, redis_url, clock)
+        services = agent.services
+        services.peers.refused["replay"] = 1  # so that its metric has a sample
+        url = await _serve(stack, services)
+        loops = agent.loops | {"live": services.live.run}
+        stopped = [*stopped, *CALL_PEERS, *(() if keeps else ("collector", "certifier"))]
+        async with running_loops(loops, stopped), aiohttp.ClientSession() as session:
+            queue, readers, links = services.queue, services.readers, services.peers.links
+            yield Api(url, session, queue, readers, plain, services, clock, links)
 
 
 async def is_ready(api: Api) -> bool:

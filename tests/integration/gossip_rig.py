@@ -5,41 +5,41 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 from aiohttp import web
 
+from agent.assembly import Resources, assemble
 from agent.boards.rules.base import Group
 from agent.config import Config, parse
 from agent.crdt.incarnation import new_incarnation
 from agent.entry import Entry
 from agent.finals.certifier import Certifier
-from agent.finals.peer_calls import FinalCalls
-from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
-from agent.gossip.frame import Kind
-from agent.gossip.gossip import Gossip
 from agent.gossip.peer_call import PATH
 from agent.gossip.peers import Peers
 from agent.gossip.ring_secret import Secrets
 from agent.limits import INT64_MAX
+from agent.ranks.rank_store import RankStore
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
 from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits
 from agent.replica.membership import Cause, Retirement
 from agent.replica.operation import Operation
-from agent.replica.ring_changes import Announce
 from agent.retention.collector import Collector
 from agent.ring_clock import RingClock
 from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Commit, Committer
-from agent.store.identity import Identity
+from agent.store.committer import Committer
+from agent.store.identity import Identity, new_identity
 from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
+from tests.integration.loops import running_loops
 
 SECRET = b"the secret of a test's ring"
 POLL_S = 0.005  # a loop that never rests would starve the readers' threads
@@ -163,59 +163,56 @@ async def running(
     path = folder / name / "tallyring.db"
     random = Random(f"{path} {time.time_ns()}")  # each file has another identity
     inc, log = new_incarnation(now_ms(), random.getrandbits(22)), random.getrandbits(62) + 1
-    store = SqliteStore(path, Identity(ring, name, name, inc, log))
-    _begin(store, random.getrandbits(62) + 1, put_back=options.put_back)
-    readers = Readers(store)
-    tell: list[Callable[[Commit], None]] = []
-    queue = _queue(store, random, tell, options)
     inbox: list[bytes] = []
 
     async def exchange(request: web.Request) -> web.Response:
         inbox.append(await request.read())
-        status, kind, body = await answering.answer(inbox[-1])
+        status, kind, body = await agent.exchange_server.answer(inbox[-1])
         return web.Response(status=status, content_type=kind, body=body)
 
-    app = web.Application(client_max_size=2**24)
-    app.router.add_post(PATH, exchange)
-    runner, url = await _serve(app)
-    config = config_of(folder, name, url, ring, seeds or [])
-    clock = RingClock(now_ms, now_ms, 0)
-    peers = Peers(config, _secrets(folder / name, secret), queue, readers, clock)
-    limits = options.chunks or ChunkLimits(
-        config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max
-    )
-    client = Client(config.gossip)
-    scrubbing = Readers(store)
-    ranges = Ranges(peers, client, scrubbing)
-    cell_scrubber = CellScrubber(peers, ranges, scrubbing)
-    finals = FinalCalls(peers, client, scrubbing)
-    answering = ExchangeServer(
-        peers, limits, {Kind.RANGE: ranges.answer, Kind.FINAL: finals.answer}
-    )
-    gossip = Gossip(peers, client, limits, random)
-    collecting = Readers(store)
-    every_s = config.keeping.interval_s
-    collector = Collector(queue, collecting, options.clock, every_s, shown=options.shown)
-    certifier = Certifier(queue, collecting, lambda: True, finals.fetch, every_s)
-    tell += [gossip.committed, cell_scrubber.committed, collector.committed, certifier.committed]
-    await queue.submit(Announce(name, url))
-    parts = (answering, cell_scrubber, ranges, collector, certifier)
-    agent = Agent(name, url, config, queue, readers, peers, *parts, inbox)
-    loops = [readers.flush_when_quiet(0.02), *([gossip.run()] if calls else [])]
-    loops += [cell_scrubber.run()] if repairs else []
-    loops += [collector.run(), certifier.run()] if options.collects else []
-    try:
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(loop) for loop in loops]
-            yield agent
-            for task in tasks:
-                task.cancel()
-    finally:
-        await _close(runner)
-        await client.close()
-        await queue.stop()
-        for each in (readers, scrubbing, collecting, store):
-            each.close()
+    async with AsyncExitStack() as stack:
+        store = SqliteStore(path, Identity(ring, name, name, inc, log))
+        stack.callback(store.close)
+        _begin(store, random.getrandbits(62) + 1, put_back=options.put_back)
+        no_redis = RankStore(f"unix://{folder}/absent.sock", 1.0, None)
+        stack.push_async_callback(no_redis.close)
+        components = await stack.enter_async_context(AsyncExitStack())  # closed after the server
+        app = web.Application(client_max_size=2**24)
+        app.router.add_post(PATH, exchange)
+        runner, url = await _serve(app)
+        stack.push_async_callback(_close, runner)
+        config = config_of(folder, name, url, ring, seeds or [])
+        if limits := options.chunks:
+            sizes = {"chunk_rows_max": limits.rows_max, "chunk_bytes_max": limits.bytes_max}
+            config = replace(config, gossip=replace(config.gossip, **sizes))
+        committer = Committer(store, new_identity, options.records_max)
+        secrets, ring_clock = _secrets(folder / name, secret), RingClock(now_ms, now_ms, 0)
+        resources = Resources(store, committer, no_redis, secrets, ring_clock)
+        board_clock = SimpleNamespace(now_ms=options.clock)
+        agent = assemble(components, config, resources, manual_clock=board_clock)
+        services = agent.services
+        services.collector._eraser._shown = options.shown  # there is no Redis to wait for
+        await services.queue.submit(services.peers.announcement())
+        loops = agent.loops | {"flush": partial(services.readers.flush_when_quiet, 0.02)}
+        stopped = ["announcer", "projector", "rank_health", "redis_scrubber"]
+        stopped += [] if calls else ["gossip"]
+        stopped += [] if repairs else ["cell_scrubber"]
+        stopped += [] if options.collects else ["collector", "certifier"]
+        async with running_loops(loops, stopped):
+            yield Agent(
+                name,
+                url,
+                config,
+                services.queue,
+                services.readers,
+                services.peers,
+                agent.exchange_server,
+                services.cell_scrubber,
+                agent.ranges,
+                services.collector,
+                services.certifier,
+                inbox,
+            )
 
 
 def _secrets(folder: Path, secret: bytes) -> Secrets:
@@ -229,31 +226,6 @@ def _begin(store: SqliteStore, nonce: int, *, put_back: bool) -> None:
         store.begin(nonce, time.time_ns(), retirement, incomplete=True)
     else:
         store.begin(nonce)
-
-
-def _queue(
-    store: SqliteStore,
-    random: Random,
-    tell: list[Callable[[Commit], None]],
-    options: Options,
-) -> CommitQueue:
-    """A commit queue that is running; after each commit it tells whoever is in the list then."""
-
-    def committed(commit: Commit) -> None:
-        for told in tell:
-            told(commit)
-
-    queue = CommitQueue(
-        Committer(
-            store,
-            lambda ms, inc: (new_incarnation(ms, random.getrandbits(22), inc), inc),
-            options.records_max,
-        ),
-        options.clock,
-        committed,
-    )
-    queue.start()
-    return queue
 
 
 async def _serve(app: web.Application) -> tuple[web.AppRunner, str]:

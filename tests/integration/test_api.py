@@ -314,8 +314,7 @@ async def test_the_clock_of_the_system_is_not_set(api: Api) -> None:
 
 async def test_peers_have_a_door_of_their_own(api: Api) -> None:
     async with api.session.post(f"{api.url}/v1/peer", data=b"hello") as response:
-        assert await response.read() == b"hello"
-        assert response.headers["Content-Type"] == "application/octet-stream"
+        assert (response.status, (await response.json())["code"]) == (400, "truncated")
 
 
 async def test_a_page_of_another_site_may_not_call(api: Api) -> None:

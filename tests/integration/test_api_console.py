@@ -12,7 +12,8 @@ import pytest
 import agent.api
 from agent.api import history
 from agent.region.counts import Durations, answered_within_ms
-from tests.integration.api_rig import Api
+from tests.integration.api_rig import Api, running_api
+from tests.integration.loops import running_loops
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -49,21 +50,20 @@ async def test_a_caller_learns_what_it_may_do(api: Api) -> None:
 
 
 async def test_the_history_has_what_was_written_and_read(
-    api: Api, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert (await api.get("/v1/history")).body["at"] == []
-    monkeypatch.setattr(history, "SAMPLE_S", 0.1)
-    entries = [{"member": "m", "add": 1}] * 500
-    await api.define("sampled", rule="sum")
-    async with asyncio.TaskGroup() as group:
-        sampling = group.create_task(history.take_samples(api.services))
-        await asyncio.sleep(0)  # it has begun to count
-        await api.post("/v1/boards/sampled/entries", {"entries": entries})
-        await api.get("/v1/boards/sampled")
-        taken = len(api.services.samples)
-        await eventually(lambda: len(api.services.samples) > taken + 1)
-        sampling.cancel()
-    shown = (await api.get("/v1/history")).body
+    async with running_api(tmp_path, stopped=["samples"]) as api:
+        assert (await api.get("/v1/history")).body["at"] == []
+        monkeypatch.setattr(history, "SAMPLE_S", 0.1)
+        entries = [{"member": "m", "add": 1}] * 500
+        await api.define("sampled", rule="sum")
+        async with running_loops({"samples": lambda: history.take_samples(api.services)}):
+            await asyncio.sleep(0)  # it has begun to count
+            await api.post("/v1/boards/sampled/entries", {"entries": entries})
+            await api.get("/v1/boards/sampled")
+            taken = len(api.services.samples)
+            await eventually(lambda: len(api.services.samples) > taken + 1)
+        shown = (await api.get("/v1/history")).body
     assert {len(column) for column in shown.values()} == {len(shown["at"])}
     assert max(shown["writes_per_s"]) > 0
     assert max(shown["reads_per_s"]) > 0

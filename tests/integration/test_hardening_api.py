@@ -122,7 +122,8 @@ async def test_unfinished_bodies_hold_bounded_memory(
         small = await Caller.of(api.url, callers)
         await small.send(post + b"Content-Length: 2000\r\n\r\n" + b" " * 1000)
         await small.send(b'{"small":1}'.rjust(1000))
-        assert (await small.reader.readline()).startswith(b"HTTP/1.1 200")
+        expected = b"400" if path == "/v1/peer" else b"200"  # it is no peer message
+        assert (await small.reader.readline()).split()[1] == expected
     await eventually(lambda: not shares.held)
 
 

@@ -37,7 +37,7 @@ def test_a_burst_is_no_overload_and_a_queue_that_stays_is_one() -> None:
 
 @asynccontextmanager
 async def _board(folder: Path, late_ms_max: int) -> AsyncIterator[Api]:
-    async with running_api(folder, late_ms_max=late_ms_max) as api:
+    async with running_api(folder, late_ms_max=late_ms_max, stopped=["overload"]) as api:
         await api.define("b", rule="sum", ties="member")
         entries = [{"member": member, "add": 1} for member in MEMBERS]
         written = await api.post("/v1/boards/b/entries", {"entries": entries})

@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from cluster.local_ring.agent import AgentProcess, LocalAgent
+from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
 from tests.waiting import eventually
 
