@@ -138,8 +138,16 @@ async def _certify_shards(call: Call) -> OverrideAnswer:
         previews = await asyncio.gather(*(run(each, plan, dry_run=True) for each in candidates))
     except Indefinite as error:
         raise Unavailable("busy", str(error), hint="nothing was changed; retry shortly") from None
+    # A shard that is still open would miss the override and wait for the excluded agents.
+    too_early = [
+        each
+        for shard, each in zip(candidates, previews, strict=True)
+        if each.refuses and not shards[shard].is_closed
+    ]
     if call.query["dry_run"]:
-        return _merged(previews)
+        return _merged(too_early or previews)
+    if too_early:
+        raise _conflict(str(too_early[0].refuses))
     accepting = [
         shard for shard, each in zip(candidates, previews, strict=True) if not each.refuses
     ]

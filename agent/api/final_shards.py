@@ -23,7 +23,7 @@ from agent.api.services import Services
 from agent.boards.final_rows import hash_of_shards
 from agent.errors import NotFound
 from agent.finals.emptiness import EmptyQuery, unproven_agents
-from agent.finals.steps import gets_final
+from agent.finals.steps import gets_final, is_closed
 from agent.region.shard_client import Failure, ShardCall
 from agent.replica import features
 from agent.store.finals import final_in
@@ -33,6 +33,7 @@ class ShardFinal(msgspec.Struct):
     """What one shard knows of a window.
 
     space: empty if the shard cannot locate the window.
+    is_closed: whether this agent has closed the window.
     certificates: by version. started: by version, the `versions` of its overrides.
     is_upgraded: whether all of its agents have the feature `shard_finals`.
     certified_ms: when the first agent certified it.
@@ -43,6 +44,7 @@ class ShardFinal(msgspec.Struct):
 
     space: bytes = b""
     has_entries: bool = False
+    is_closed: bool = False
     certificates: dict[int, CertificateAnswer] = {}
     started: list[tuple[int, tuple[int, ...]]] = []
     is_upgraded: bool = False
@@ -96,6 +98,7 @@ async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
     return ShardFinal(
         space=requested.space,
         has_entries=not requested.empty,
+        is_closed=is_closed(requested.space, state.agent, state),
         certificates={
             version: certificate_answer(final, certificate)
             for version, _ in final.certificates
