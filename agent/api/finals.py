@@ -199,7 +199,12 @@ async def _merged(call: Call) -> web.StreamResponse:
     headers = {"ETag": f'"{certificate.hash}"', "Cache-Control": "no-cache"}
     if check_match(call, certificate.hash, certificate.version):
         return web.Response(status=304, headers=headers)
-    encoding = _encoding_of(call, whole, next(each.space for each in shards if each.certificates))
+    space = next(each.space for each in shards if each.certificates)
+    orders = {part.order for part in whole.parts if part and part.members and part.order}
+    shards_conflict = len(orders) > 1 or gained_region(shards, whole)
+    if shards_conflict and call.query["version"] is None:
+        call.services.certifier.report_shard_conflict(space)
+    encoding = _encoding_of(call, whole, space)
     order = RowOrder(encoding)
     if is_export(call):
         return await export_merged(call, whole, order, headers)
@@ -217,7 +222,6 @@ async def _merged(call: Call) -> web.StreamResponse:
         score = stored(row.score)
         row.rank = order.rank(before, score, at)
         before = score, row.rank
-    orders = {part.order for part in whole.parts if part and part.members and part.order}
     pending = [each.pending for each in shards if each.pending is not None]
     if pending:
         pending[0].waits_for = sorted({*chain(*(each.waits_for for each in pending))})
@@ -230,9 +234,7 @@ async def _merged(call: Call) -> web.StreamResponse:
             if version != certificate.version
         ],
         pending=pending[0] if pending else None,
-        conflict=len(orders) > 1
-        or gained_region(shards, whole)
-        or any(part.conflict for part in known),
+        conflict=shards_conflict or any(part.conflict for part in known),
         late=sum(part.late for part in known),
         offset=offset,
         total=certificate.members,

@@ -143,6 +143,7 @@ class Certifier:
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()
         self._conflicts: set[bytes] = set()
+        self._shard_conflicts: set[bytes] = set()
         self._late_due, self._late_at = True, 0.0
         self.counts = CertifyingCounts()
         # On a manual clock: the real time at which another shard's certificate was first read.
@@ -161,6 +162,7 @@ class Certifier:
             for row in outcome.rows if MARKS_SPACE in outcome.spaces else ():
                 if row[0] == MARKS_SPACE and row[2][0] in FINAL_KINDS:
                     self._look_again(row[1])
+                    self._shard_conflicts.discard(row[1])
                     self._late_due |= row[2][0] == Kind.OVERRIDE
         watched = _watched(commit.state)
         if any(now is not before for now, before in zip(watched, self._seen, strict=True)):
@@ -187,9 +189,15 @@ class Certifier:
             sum(window.fetching for window in windows),
             sum(window.disagrees(now) for window in windows),
             sum(late.members > 0 for late in self._copies.late.values()),
-            len(self._conflicts),
+            len(self._conflicts | self._shard_conflicts),
             self._loop.error,
         )
+
+    def report_shard_conflict(self, space: bytes) -> None:
+        """Raise the alarm for certificates of different shards, until the window is revised."""
+        if space not in self._shard_conflicts:
+            self._shard_conflicts.add(space)
+            logger.error("finals_conflict", **window_fields(space))
 
     def is_pending(self, space: bytes) -> bool:
         """Whether this agent is certifying a window."""

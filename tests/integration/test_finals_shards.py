@@ -1,10 +1,12 @@
 """Final standings of a sharded ring are whole or absent."""
 
 import json
+from datetime import datetime
 
 import pytest
 import pytest_asyncio
 
+from agent.store import manual_clock
 from tests.integration.regions_rig import at
 from tests.integration.sharded_finals_rig import members, ranked, running_finals
 from tests.waiting import eventually
@@ -85,6 +87,34 @@ async def test_override_of_an_empty_shard_keeps_its_hash_until_revised(finals):
     assert await finals.assert_whole("us", "late", day, ranked(SECOND)) == digest
     assert (await finals.certify("eu", "late", day, revise=True))[0] == 200
     await finals.assert_whole("eu", "late", day, ranked(SCORES), version=2)
+
+
+async def test_override_is_rejected_until_every_shard_has_closed_the_window(finals):
+    await finals.board("uneven")
+    await finals.play("eu", "uneven", SCORES)
+    day = finals.today
+    await finals.kill("us")
+    await finals.ring.stop("eu")
+    tomorrow = datetime.fromisoformat(at(days=finals.days + 1))
+    clock = finals.ring["eu"].databases[1].with_name(manual_clock.FILE)
+    clock.write_text(str(round(tomorrow.timestamp() * 1000)))
+    await finals.ring.start("eu")
+
+    async def closed_in_one_shard():
+        _, problem = await finals.get("eu", "uneven", day, query="shard=1")
+        return "closed on this agent; waiting for us" in problem["detail"]
+
+    await eventually(closed_in_one_shard, poll_s=0.1)
+    status, problem = await finals.certify("eu", "uneven", day, without=["us"])
+    assert (status, problem.get("code")) == (409, "final_conflict")
+    await finals.next_day()
+
+    async def overridden():
+        return (await finals.certify("eu", "uneven", day, without=["us"]))[0] == 200
+
+    await eventually(overridden, poll_s=0.1)
+    await finals.assert_whole("eu", "uneven", day, ranked(SCORES), version=1)
+    await finals.start("us")
 
 
 async def test_revision_is_served_only_when_all_shards_have_certified_it(finals):
@@ -231,3 +261,12 @@ async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
         await finals.assert_whole("eu", "cup", day, ranked(SCORES))
         await finals.final("eu", "alone", day, "shard=0")
         assert (await finals.final("eu", "alone", day))["conflict"]
+
+        async def has_alarm():
+            ring = await finals.send("eu", "GET", "/v1/ring")
+            return any("finals_conflict" in alarm for alarm in ring["alarms"])
+
+        await eventually(has_alarm, poll_s=0.1)
+        assert (await finals.certify("eu", "alone", day, revise=True))[0] == 200
+        assert not (await finals.final("eu", "alone", day, version=1))["conflict"]
+        await eventually(has_alarm, equals=False, poll_s=0.1)
