@@ -154,14 +154,12 @@ def _part_finals(
         connection.execute("DELETE FROM final_chunks WHERE space = ? AND hash = ?", (space, old))
         connection.execute("DELETE FROM finals WHERE space = ? AND hash = ?", (space, old))
         parted[space, old] = new, members = hash_.digest(), hash_.members
-        if members:
-            connection.execute(
-                "REPLACE INTO finals VALUES (?, ?, ?, ?)", (space, new, members, late)
-            )
-            connection.executemany(
-                "REPLACE INTO final_chunks VALUES (?, ?, ?, ?)",
-                [(space, new, number, each) for number, each in enumerate(chunks)],
-            )
+        # Also without rows: an uncertified shard would add its late entries to this version.
+        connection.execute("REPLACE INTO finals VALUES (?, ?, ?, ?)", (space, new, members, late))
+        connection.executemany(
+            "REPLACE INTO final_chunks VALUES (?, ?, ?, ?)",
+            [(space, new, number, each) for number, each in enumerate(chunks)],
+        )
     _part_certificates(connection, parted)
 
 
@@ -208,7 +206,7 @@ def _part_certificates(
         new, members = b"", 0
         for certificate in certificates:
             new, members = parted.get((space, certificate.hash), (b"", 0))
-        if not members:
+        if not new:
             connection.execute("DELETE FROM cells WHERE (space, member, slot) = (?, ?, ?)", key)
             continue
         (old,) = certificates

@@ -25,6 +25,7 @@ from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
 from tests.integration.local_ring_rig import SETTINGS, all_met, refused_start
 from tests.integration.regions_rig import Regions, at
+from tests.integration.sharded_finals_rig import Finals, members
 from tests.waiting import eventually
 
 DAYS = [{"name": "all"}, {"name": "day"}]
@@ -244,6 +245,26 @@ async def test_a_final_stays_what_it_was() -> None:
         after = await certified("eu")
         assert after is not None
         assert after["entries"] == before["entries"], "its order does not go with the board"
+
+
+async def test_split_does_not_certify_a_late_member_of_a_shard_without_final_rows():
+    (winner,), (banned,) = members(1, 1), members(0, 1)
+    async with (
+        aiohttp.ClientSession() as session,
+        LocalRing(("eu",), settings=BY_HAND, ports={"eu": free_port(count=2)}) as ring,
+    ):
+        finals = Finals(ring, session)
+        await finals.set_clock(finals.now)
+        await finals.board("cup")
+        await finals.play("eu", "cup", {winner: 1, banned: 99})
+        await finals.send("eu", "PUT", f"/v1/bans/{banned}", {})
+        day = await finals.next_day()
+        await finals.assert_whole("eu", "cup", day, [(winner, 1)])
+        await finals.send("eu", "DELETE", f"/v1/bans/{banned}")
+        await split(ring, "eu", 2)
+        await finals.assert_whole("eu", "cup", day, [(winner, 1)], version=0)
+        assert (await finals.certify("eu", "cup", day, revise=True))[0] == 200
+        await finals.assert_whole("eu", "cup", day, [(banned, 99), (winner, 1)], version=1)
 
 
 @pytest.mark.parametrize("damaged", [1, 2])
