@@ -155,11 +155,11 @@ async def _stream(
         raise Malformed(f"offset: {offset} exceeds the {head.members} rows of the final standings")
     call.hold(call.services.exports, 1)
     response = web.StreamResponse(headers={**headers, "Content-Type": JSON_LINES})
-    await response.prepare(call.request)
-    if call.request.method == "HEAD":
-        return response
     signer = Signer(call.services.peers.secrets.current()[0], head.ring)
     try:
+        await response.prepare(call.request)
+        if call.request.method == "HEAD":
+            return response
         if offset == 0:
             await send(response, header + b"\n", TAKE_S)
         async for lines in chunks:

@@ -131,8 +131,6 @@ async def show_live(call: Call) -> web.StreamResponse:
     response = web.StreamResponse(headers=headers)
     response.content_type = EVENT_STREAM
     if request.method == "HEAD":
-        await response.prepare(request)
-        await response.write_eof()
         return response
     live = services.live
     window, limit = query["window"], query["limit"]
