@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from agent.boards.finals import final_of
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
@@ -28,6 +29,7 @@ BUSY_S = 10.0
 KINDS = (Kind.UP, Kind.DOWN, Kind.BEST, Kind.LATEST)
 NOT_COPIED = ("valkey", "valkey.port", "tallyring.lock")
 WAL_FILES = (f"{DATABASE}-wal", f"{DATABASE}-shm")
+FINAL_ROWS = b"\0"  # with a hash: the slot that stands for a copy of final standings
 
 Cells = dict[tuple[int, bytes, bytes, bytes], Value]
 """The value of each cell, by shard, space, member and slot."""
@@ -48,8 +50,12 @@ def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
     """Every cell in a copy that `copy_disk` made."""
     cells: Cells = {}
     for shard, folder in enumerate(_shard_folders(agent, copy)):
-        _, rows = _claims_and_rows(folder / DATABASE)
-        cells |= {(shard, *key): value for key, (value, _, _) in rows.items()}
+        with _reading(folder / DATABASE) as file:
+            if file is None:
+                continue
+            cells |= {(shard, *key): value for key, (value, _, _) in _rows_in(file).items()}
+            for space, hash_ in file.execute("SELECT space, hash FROM finals"):
+                cells[shard, space, b"", FINAL_ROWS + hash_] = (0, 0, b"")
     return cells
 
 
@@ -74,9 +80,21 @@ def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> 
         elif packed == MARKS_SPACE:
             if slot[0] == Kind.CERTIFICATE and (space := decode_space(member)) is not None:
                 members.add((space.board, ""))
+        elif slot.startswith(FINAL_ROWS) and not _is_certified(packed, slot[1:], [gone, *others]):
+            continue
         elif (space := decode_space(packed)) is not None:
             members.add((space.board, member.decode(errors="replace")))
     return Loss(agent, at_s, only_on(majors_of(gone), map(majors_of, others)), frozenset(members))
+
+
+def _is_certified(space: bytes, hash_: bytes, disks: Iterable[Cells]) -> bool:
+    marks = (
+        (slot, value)
+        for cells in disks
+        for (_, packed, member, slot), value in cells.items()
+        if (packed, member) == (MARKS_SPACE, space)
+    )
+    return any(hash_ in final_of([mark]).hashes for mark in marks)
 
 
 def incarnation_on(agent: LocalAgent, shard: int = 0) -> str:
@@ -145,11 +163,15 @@ def _claims_and_rows(path: Path) -> tuple[dict[int, int], _Rows]:
             return {}, {}
         file.execute("BEGIN")
         vv = dict(file.execute("SELECT inc, seq FROM vv"))
-        rows = file.execute(
-            "SELECT s.space, c.member, c.slot, c.major, c.minor, c.body, c.inc, c.seq"
-            " FROM cells AS c JOIN spaces AS s ON s.id = c.space"
-        )
-        return vv, {tuple(row[:3]): (tuple(row[3:6]), row[6], row[7]) for row in rows}
+        return vv, _rows_in(file)
+
+
+def _rows_in(file: sqlite3.Connection) -> _Rows:
+    rows = file.execute(
+        "SELECT s.space, c.member, c.slot, c.major, c.minor, c.body, c.inc, c.seq"
+        " FROM cells AS c JOIN spaces AS s ON s.id = c.space"
+    )
+    return {tuple(row[:3]): (tuple(row[3:6]), row[6], row[7]) for row in rows}
 
 
 def copy_disk(agent: LocalAgent, to: Path) -> None:

@@ -252,13 +252,17 @@ class Injector:
     async def _shift_clock(self, step: Step) -> bool:
         """Restart an agent with a clock up to a day wrong, and again with the right one."""
         shift_ms = round((2 * step.number - 1) * DAY_MS)
-        for ms in (shift_ms, 0):
-            self._ring.change(step.agent, "agent", "clock_shift_ms", ms)
-            await self._ring.stop(step.agent)
-            await self._ring.start(step.agent)
-            if ms:
-                await asyncio.sleep(step.seconds)
+        try:
+            await self._restart_shifted(step.agent, shift_ms)
+            await asyncio.sleep(step.seconds)
+        finally:
+            await self._restart_shifted(step.agent, 0)
         return True
+
+    async def _restart_shifted(self, agent: str, shift_ms: int) -> None:
+        self._ring.change(agent, "agent", "clock_shift_ms", shift_ms)
+        await self._ring.stop(agent)
+        await self._ring.start(agent)
 
     async def _fill_disk(self, step: Step) -> bool:
         agent = self._ring[step.agent]
