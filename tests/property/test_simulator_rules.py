@@ -137,7 +137,7 @@ def test_rule_6_keeps_a_wiped_agent_from_certifying_part_of_a_window() -> None:
         *certify_alone(later - 900),
         *_exchanges(later - 600, 1),
         ev.Start(later, 0, "wipe", 5),
-        *_exchanges(later + 10, 0, times=3),
+        *_exchanges(later + 10, 0, times=2),
         *certify_alone(later + 200),
     ]
     settings = replace(J_SETTINGS, theme="finals")
