@@ -270,7 +270,9 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
                 *(collector.run(), certifier.run(), _end_when_left(services, left)),
                 *(services.policy.run(), services.overload.run(), share_regions(services)),
                 ranks.sets.health.run(),
-                services.disk.watch(readers, committer, config.agent.disk_free_min_bytes),
+                services.disk.watch(
+                    readers, committer, config.agent.disk_free_min_bytes, len(local_shards)
+                ),
                 *(_announce_again(peers, cell_scrubber, announced), readers.flush_when_quiet()),
             ):
                 loops.create_task(loop)

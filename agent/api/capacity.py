@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from agent.api.services import Services
 from agent.gossip.incidents import AlarmName
+from agent.region.diagnosis import duration_of
 
 # As TallyringKeysMany in deploy/alerts.yml. `tallyring size` plans for 60% at the peak.
 KEYS_HIGH_PERCENT = 70
@@ -23,8 +24,8 @@ def _of_disk(services: Services, who: str) -> dict[AlarmName, str]:
     if services.disk.low:
         return {"disk_low": f"{who} rejects keyed writes: {services.disk.low}; {fix}"}
     if full_in_s is not None and full_in_s < DISK_FILLING_S:
-        hours = full_in_s / 3_600
-        return {"disk_filling": f"the disk of {who} will be full in about {hours:.1f} hours; {fix}"}
+        left = duration_of(full_in_s)
+        return {"disk_filling": f"the disk of {who} will be full in about {left}; {fix}"}
     return {}
 
 

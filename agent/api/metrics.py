@@ -145,7 +145,7 @@ METRICS: tuple[Metric, ...] = (
         lambda of: of.state.live_records),
     gauge("facts_max", "The agent.facts_max setting.",
         lambda of: of.services.config.agent.facts_max),
-    gauge("disk_room_bytes", "Free and reusable disk space above agent.disk_free_min_bytes.",
+    gauge("disk_room_bytes", "Free and reusable disk space left until writes are rejected.",
         lambda of: of.services.disk.room_bytes),
     gauge("disk_full_seconds", "Estimated time until the disk is full, while it fills steadily.",
         lambda of: of.services.disk.full_in_s),

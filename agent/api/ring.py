@@ -223,7 +223,8 @@ class RingAnswer(msgspec.Struct):
     pending: conditions that normally end without an operator.
     unreachable_shards: shards of this region that did not respond. Every lag is then null, and the
         other fields describe only the remaining shards.
-    disk_full_in_s: the estimated time until the disk is full; null unless it fills steadily.
+    disk_full_in_s: the estimated time until writes are rejected for lack of disk space; null unless
+        the disk fills steadily.
     """
 
     ring: str

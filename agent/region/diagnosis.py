@@ -22,7 +22,7 @@ class Problem(NamedTuple):
 def problems_of(ring: dict[str, Any]) -> list[Problem]:
     """List the conditions that need an operator."""
     full_in_s = ring.get("disk_full_in_s")
-    disk = f"; the disk is full in about {full_in_s / 3_600:,.0f} hours" if full_in_s else ""
+    disk = f"; the local disk is full in about {duration_of(full_in_s)}" if full_in_s else ""
     problems = [
         Problem(
             f"{name} is down{disk}",
@@ -138,9 +138,14 @@ def progress_of(catch_up: dict[str, Any] | None) -> str:
         return f" (after {catch_up['waits_for']})"
     seconds, remaining = catch_up["seconds_left"], "remaining time unknown"
     if seconds is not None:
-        size, unit = (1, "s") if seconds < 120 else (60, "min") if seconds < 7200 else (3600, "h")
-        remaining = f"about {round(seconds / size)} {unit} remaining"
+        remaining = f"about {duration_of(seconds)} remaining"
     return f" ({catch_up['percent']}% done, {remaining})"
+
+
+def duration_of(seconds: float) -> str:
+    """An estimated duration, rounded to seconds, minutes or hours."""
+    size, unit = (1, "s") if seconds < 120 else (60, "min") if seconds < 7200 else (3600, "h")
+    return f"{round(seconds / size):,} {unit}"
 
 
 def _last_error(ring: dict[str, Any], name: str) -> str:
