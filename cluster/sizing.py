@@ -79,7 +79,8 @@ class Size:
     busy: utilization at the peak, by resource.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
         deletion of keys, with `outage_disk_bytes` of spare disk.
-    outage_disk_bytes_per_day: the spare disk that keys need for each day of an outage.
+    outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
+        windows that cannot expire.
     """
 
     results_a_s: float
@@ -131,7 +132,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
     update_us = load.boards * costs.redis_update_us
     redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
-    scores, largest_window, final_rows = _stored_rows(load)
+    scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
     redis_bytes = costs.rank_bytes * (scores + largest_window)  # with room for one rebuild
     usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
     redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
@@ -159,7 +160,9 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         outage_at_peak_s=round(spare_keys / results_per_s),
         outage_at_mean_s=round(spare_keys / results_per_s * PEAK),
         outage_disk_bytes=round(spare_keys * costs.key_bytes),
-        outage_disk_bytes_per_day=round(load.players * load.matches * costs.key_bytes),
+        outage_disk_bytes_per_day=round(
+            load.players * load.matches * costs.key_bytes + scores_per_day * costs.score_bytes
+        ),
         busy={
             "the processes of the shards": shard_cores / shards,
             "flush processes": flush_cores / shards,
@@ -170,16 +173,17 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     )
 
 
-def _stored_rows(load: Workload) -> tuple[int, int, int]:
-    """Return the retained scores, those in the largest window, and the rows of final standings."""
+def _stored_rows(load: Workload) -> tuple[int, int, int, int]:
+    """Count scores (retained, new per day, in the largest window) and rows of final standings."""
     kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
-    scores = largest_window = final_rows = 0
+    scores = scores_per_day = largest_window = final_rows = 0
     for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
         members = load.players * members_per_daily_player
         scores += load.modes * members * retained
+        scores_per_day += load.modes * members // length_days
         final_rows += load.modes * members * (load.history_days // length_days)
         largest_window = max(largest_window, members)
-    return scores, largest_window, final_rows
+    return scores, scores_per_day, largest_window, final_rows
 
 
 def wait_ms(size: Size, load: float, seed: int = 1) -> float | None:

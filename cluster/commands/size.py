@@ -99,7 +99,7 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     what = what.replace("the processes of the shards", "shard CPU")  # --json keeps the old value
     say(f"First bottleneck: {what}, at {times:.1f} times the peak.")
     say(
-        "While a region is unreachable, writes continue and their keys need"
+        "While a region is unreachable, writes continue and need"
         f" {gigabytes(found.outage_disk_bytes_per_day)} more disk per day."
     )
 

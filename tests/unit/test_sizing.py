@@ -56,10 +56,16 @@ def test_redis_memory_per_member_can_be_overridden():
     assert "87.0 GB" in CliRunner().invoke(size, ["--players=25M", "--rank-bytes=120"]).output
 
 
-def test_the_key_limit_bounds_outages_and_adds_shards():
+def test_the_key_limit_adds_shards():
     load = Workload(8_640_000, matches=1, reads=0)
     assert size_of(load, COSTS).outage_at_peak_s == (50_000_000 - 4_500_000) // 1_000
     assert size_of(replace(load, key_hours=168), COSTS).shards == 4  # 61 million live keys
+
+
+def test_an_outage_needs_disk_for_keys_and_windows():
+    costs = replace(COSTS, key_bytes=300, score_bytes=100)
+    needed = size_of(Workload(7_000, matches=10, boards=2), costs).outage_disk_bytes_per_day
+    assert needed == 70_000 * 300 + (7_000 + 2_000) * 100
 
 
 def test_the_default_key_limit_is_the_agents():
