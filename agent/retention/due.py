@@ -48,7 +48,8 @@ def look(
 ) -> Look:
     """Compare spaces with marks. `promises`: whether this agent may set marks now."""
     marks, agents = state.marks, state.ring.names()
-    spaces = snapshot.spaces()
+    groups = [*marks.grouped(snapshot.spaces())]
+    spaces = [group[0] for group in groups]
     due: list[DueMark] = []
     if promises and state.agent in agents:
         # These marks prove to the other shards that this one is empty (agent/finals/emptiness.py).
@@ -68,14 +69,14 @@ def look(
     # Of a window whose members were all erased, nothing but such marks may be left here.
     collected = set(filter(marks.collects, snapshot.marked(PASSING_KINDS)))
     held: Counter[str] = Counter()
-    for space in spaces:
-        place = series_window_of(space)
+    for group in groups:
+        place = series_window_of(group[0])
         if place is None:
             continue
-        if marks.collects(space):
-            collected.add(space)
+        if marks.collects(group[0]):
+            collected.update(filter(marks.collects, group))
         elif marks.closed_by(state.agent, place.series, place.window):
-            held.update(marks.behind(place.series, place.window, agents))
+            held.update(dict.fromkeys(marks.behind(place.series, place.window, agents), len(group)))
     mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
     discarded = _discarded(snapshot, state, spaces, due) if has_shards else []
     return Look(due, sorted(collected), held, mended, discarded)

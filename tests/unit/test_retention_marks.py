@@ -9,7 +9,7 @@ import pytest
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition
 from agent.boards.due_marks import DueMark, due_marks
-from agent.boards.windows.record_buckets import keys_series
+from agent.boards.windows.record_buckets import keys_series, keys_space
 from agent.boards.windows.retention_marks import RetentionMarks, cell_of, series_window_of
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.boards.windows.spec import WindowSpec
@@ -131,15 +131,16 @@ def test_a_member_that_is_missing_holds_everything_and_its_removal_lets_go() -> 
         Kind.CLOSE: ["a", "b"],
         Kind.ACK: [],
     }
-    assert marks.held_by(series_of(a), "a", "abc") == ["c"]
+    closed = marks.window(Kind.CLOSE, series_of(a), "a")
+    assert marks.behind(series_of(a), closed, "abc") == ["c"]
     assert kinds(a, GONE_MS) == ""
     assert kinds(a, GONE_MS, members="ab") == "a"
     keep_house(c, GONE_MS)
     meet(a, b, c)
-    assert a.state.marks.held_by(series_of(a), "a", "abc") == ["a", "b", "c"]
+    assert a.state.marks.behind(series_of(a), closed, "abc") == ["a", "b", "c"]
     assert [keep_house(agent, GONE_MS) for agent in (a, b, c)] == ["a", "a", "a"]
     meet(a, b, c)
-    assert a.state.marks.held_by(series_of(a), "a", "abc") == []
+    assert a.state.marks.behind(series_of(a), closed, "abc") == []
     assert keep_house(b, GONE_MS) == "g"
 
 
@@ -262,3 +263,20 @@ def test_a_series_is_collected_as_far_as_anybody_says() -> None:
     for agent in (a, b):
         assert agent.state.marks.collected(series_of(agent)) == hours[1].id
         assert all(agent.state.marks.collects(agent.space("b", hour.id)) for hour in hours)
+
+
+def test_key_buckets_are_grouped_between_marks() -> None:
+    buckets = [keys_space("b", number * RECORD_BUCKET_MS, 0) for number in range(1, 9)]
+    other_board = [keys_space("c", number * RECORD_BUCKET_MS, 0) for number in (1, 5)]
+    rows = []
+    for kind, agent, number in (
+        (Kind.COLLECTED, "a", 0),
+        (Kind.ACK, "a", 1),
+        (Kind.CLOSE, "b", 3),
+        (Kind.CLOSE, "a", 7),
+    ):
+        key, value = cell_of(kind, keys_series("b", 0), agent, KEYS.at(number * RECORD_BUCKET_MS))
+        rows.append(Row(*key, *value, 1, 1))
+    groups = RetentionMarks().with_rows(rows).grouped([*buckets, *other_board, RING_SPACE])
+    expected = [buckets[:1], buckets[1:3], buckets[3:7], buckets[7:], other_board, [RING_SPACE]]
+    assert [*groups] == expected

@@ -17,15 +17,16 @@ since no peer can have read the rest of the lost log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from agent.boards.windows.series import Window
+from agent.boards.windows.series import KEYS, Window
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name
-from agent.crdt.space import MARKS_SPACE, decode_space, encode_space, is_own
+from agent.crdt.space import MARKS_SPACE, decode_space, encode_space, is_own, shape_prefix
 from agent.errors import Malformed
 
 KINDS = (Kind.CLOSE, Kind.ACK, Kind.COLLECTED)
@@ -139,11 +140,6 @@ class RetentionMarks:
         """Whether some agent has closed a window."""
         return any(window <= mark.window for mark in self.of(Kind.CLOSE, series).values())
 
-    def held_by(self, series: bytes, agent: str, agents: Iterable[str]) -> list[str]:
-        """The agents that delay the collection of what `agent` has closed of a series."""
-        closed = self.window(Kind.CLOSE, series, agent)
-        return self.behind(series, closed, agents) if closed else []
-
     def behind(self, series: bytes, window: str, agents: Iterable[str]) -> list[str]:
         """The agents that delay the collection of a window that is closed here.
 
@@ -155,6 +151,24 @@ class RetentionMarks:
             if delaying:
                 return delaying
         return []
+
+    def grouped(self, spaces: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+        """Group sorted spaces: key buckets that no mark separates, and every other space alone.
+
+        Buckets accumulate while an agent is unreachable. The first one represents its group.
+        """
+        start = 0
+        while start < len(spaces):
+            end, place = start + 1, series_window_of(spaces[start])
+            if place is not None and place.window.startswith(f"{KEYS.name}:"):
+                end = bisect_left(spaces, place.series + b";", start)  # ";" follows ":"
+                for kind in KINDS:
+                    for mark in self.of(kind, place.series).values():
+                        if mark.window >= place.window:
+                            last = shape_prefix(place.series) + mark.window.encode()
+                            end = bisect_right(spaces, last, start, end)
+            yield spaces[start:end]
+            start = end
 
     def settled(
         self, series: bytes, window: str, agents: Iterable[str], vv: Mapping[int, int]
