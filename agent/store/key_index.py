@@ -177,7 +177,8 @@ class KeyIndex(dict[bytes, BucketIndex]):
             "SELECT id, CAST(checksum AS INTEGER) FROM spaces LEFT JOIN run_keys ON run = id"
             " WHERE (records <> 0 OR run IS NOT NULL) AND space = ?"
         )
-        for space in self._selected.intersection(spaces):
+        # After a start, the newest buckets are loaded first: most writes search those.
+        for space in sorted(self._selected.intersection(spaces), reverse=True):
             checksums: dict[int, int | None] = dict(db.execute(query, (space,)))
             if not checksums:
                 self.pop(space, None)
