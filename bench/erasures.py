@@ -17,12 +17,11 @@ from pathlib import Path
 from agent.boards import erasures as tombstones
 from agent.crdt.cell import Row
 from agent.crdt.incarnation import new_incarnation
-from agent.replica.collection import MoveCursor
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.moderation import Erase
 from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
-from agent.retention.eraser import ATTESTED_CURSOR, CONFIRMED_CURSOR
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.identity import Identity
@@ -99,8 +98,8 @@ async def erasures(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 rows = _finished(count - TIMED)
                 while part := tuple(islice(rows, 2_000)):
                     await queue.submit(Import(part))
-                for cursor in (CONFIRMED_CURSOR, ATTESTED_CURSOR):
-                    await queue.submit(MoveCursor(cursor, queue.state.lsn))
+                for cursor in (Checkpoint.CONFIRMED, Checkpoint.ATTESTED):
+                    await queue.submit(SetCheckpoints({cursor: queue.state.lsn}))
                 await readers.flush()
                 last = await _rate(queue, readers, b"last")
             finally:

@@ -19,9 +19,8 @@ from agent.api.paging import check_open
 from agent.api.queries import AFTER_OR_CURSOR, CLOSED_CODES, DRY_RUN, LIMIT, NAME_CURSOR
 from agent.api.services import Services
 from agent.api.waiting import wait_stored
-from agent.boards.bans import EVERYWHERE, Ban, ban_of, history_of
+from agent.boards.bans import EVERYWHERE, Ban, ban_key, ban_of, bans_in, history_of
 from agent.boards.erasures import KEY_BYTES, PURGED, id_of
-from agent.crdt import flag
 from agent.crdt.cell import Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.slot import Kind, name_of
@@ -195,7 +194,7 @@ async def put_ban_everywhere(call: Call) -> BanAnswer:
 )
 async def delete_ban(call: Call) -> BanAnswer:
     """Lift a member's ban on a board."""
-    return await _lift(call, _board_or_its_ban(call))
+    return await _lift(call, await _board_or_its_ban(call))
 
 
 @Route(
@@ -214,7 +213,7 @@ async def delete_ban_everywhere(call: Call) -> BanAnswer:
 @Route("GET", _BAN, "admin", codes=("unknown_board", "member_erased"))
 async def show_ban(call: Call) -> BanAnswer:
     """Get a member's ban status and history on a board."""
-    return await _show(call, _board_or_its_ban(call))
+    return await _show(call, await _board_or_its_ban(call))
 
 
 @Route("GET", _BAN_EVERYWHERE, "admin", codes=("member_erased",), boards="any")
@@ -223,13 +222,12 @@ async def show_ban_everywhere(call: Call) -> BanAnswer:
     return await _show(call, EVERYWHERE)
 
 
-def _board_or_its_ban(call: Call) -> str:
+async def _board_or_its_ban(call: Call) -> str:
     """The board of the path; it may be unknown if the member has a ban there."""
-    name = call.path("board")
-    state = call.services.queue.state
-    member = name_bytes(call.path("member"))
-    if not any(ban.board == name for ban in state.bans.of(member)):
-        state.catalog.board(name)
+    name, catalog = call.path("board"), call.services.queue.state.catalog
+    key = ban_key(name_bytes(call.path("member")), name)
+    if "\0" in name or not await call.services.readers.read(lambda at: at.values_of([key])):
+        catalog.board(name)
     return name
 
 
@@ -269,14 +267,15 @@ async def _show(call: Call, board: str) -> BanAnswer:
 
 
 async def _answer(call: Call, board: str, state: State) -> BanAnswer:
-    """The ban as the state has it, with the history that the database has."""
+    """The ban and its history, as stored."""
     member = name_bytes(call.path("member"))
     start = bytes([Kind.FLAG]) + board.encode() + b"\0"
     most = HISTORY_BANS_MAX * max(1, len(state.ring.agents))
-    slots = await call.services.readers.read(
-        lambda snapshot: snapshot.slots_from(BANS_SPACE, member, start, b"", most)
+    boards = {ban_key(member, each): each for each in (board, EVERYWHERE)}
+    values, slots = await call.services.readers.read(
+        lambda at: (at.values_of(boards), at.slots_from(BANS_SPACE, member, start, b"", most))
     )
-    standing = {ban.board: ban for ban in state.bans.of(member)}
+    standing = {boards[key]: ban_of(boards[key], value) for key, value in values.items()}
     ban = standing.get(board)
     hiding = [each for each in (ban, standing.get(EVERYWHERE)) if each is not None and each.on]
     return BanAnswer(
@@ -309,7 +308,7 @@ async def list_bans(call: Call) -> BansAnswer:
     state = call.services.queue.state
 
     def shown(member: bytes, ban: Ban) -> bool:
-        if not ban.on or state.erased.closed(member):
+        if state.erased.closed(member):
             return False
         return ban.board == EVERYWHERE or (
             call.caller.allows(ban.board) if board is None else ban.board == board
@@ -317,19 +316,15 @@ async def list_bans(call: Call) -> BansAnswer:
 
     if call.query["member"] is not None:
         name = name_bytes(call.query["member"])
-        bans = [_listed(name, ban) for ban in state.bans.of(name) if shown(name, ban)]
-        return BansAnswer(bans, None)
+        bans = await call.services.readers.read(lambda snapshot: snapshot.bans_of(name))
+        return BansAnswer([_listed(name, ban) for ban in bans if shown(name, ban)], None)
 
     def read(snapshot: SqliteSnapshot) -> BansAnswer:
         answer, member, cells_read = BansAnswer([], None), start, 0
         while members := snapshot.members_after(BANS_SPACE, member, 1_000):
             for member, slots in members:
                 cells_read += len(slots)
-                for slot, value in sorted(slots):
-                    if slot[0] == Kind.FLAG and b"\0" not in slot and flag.is_on(value):
-                        ban = ban_of(slot[1:].decode(errors="replace"), value)
-                        if shown(member, ban):
-                            answer.bans.append(_listed(member, ban))
+                answer.bans += [_listed(member, b) for b in bans_in(slots) if shown(member, b)]
                 if len(answer.bans) >= limit or cells_read >= PAGE_CELLS_MAX:
                     answer.next = member.decode(errors="replace")
                     return answer

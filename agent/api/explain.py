@@ -20,6 +20,7 @@ from agent.api.http.route import Route
 from agent.api.paging import MemberCells, find_cells
 from agent.api.queries import AFTER, CELL_CODES, WINDOW
 from agent.api.services import Services
+from agent.boards.bans import Ban
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import Part, Standing
 from agent.boards.score_format import ScoreFormat
@@ -181,6 +182,7 @@ async def explain(call: Call) -> ExplainAnswer:
     read, view, problem = await _read_both(services, cells)
     standing, entry = read.standing, None if view is None else view.member
     hidden = state.bans.hides(name, board.name)
+    bans = await services.readers.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
     counted = standing or (entry if placed.computed else None)
     more = {
         what: len(items) - PARTS_MAX
@@ -204,7 +206,7 @@ async def explain(call: Call) -> ExplainAnswer:
         sums=_sums(read.parts, amounts),
         keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
-        bans=_bans(state, name, board.name),
+        bans=_bans(bans, board.name),
         windows=[WindowPart(id_, scores.show_optional(score)) for id_, score in read.windows],
         open_at=_open_at(state, placed),
         tie=None if standing is None else _tie(placed, standing),
@@ -344,7 +346,7 @@ def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
     )
 
 
-def _bans(state: State, member: bytes, board: str) -> list[BanPart]:
+def _bans(bans: list[Ban], board: str) -> list[BanPart]:
     return [
         BanPart(
             ban.board or None,
@@ -353,8 +355,8 @@ def _bans(state: State, member: bytes, board: str) -> list[BanPart]:
             ban.by,
             rfc3339(ban.at_ms),
         )
-        for ban in state.bans.of(member)
-        if ban.on and ban.board in ("", board)
+        for ban in bans
+        if ban.board in ("", board)
     ]
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from itertools import chain
 from typing import TypeVar
 
@@ -397,14 +399,14 @@ async def show_late(call: Call) -> LateAnswer:
     check_held(requested, certificate)
     services, board = call.services, requested.board.name
     state = services.queue.state
-    hidden = frozenset(state.bans.hidden(board))
+    hides = partial(state.bans.hides, board=board)
     count, banned = 0, list[BannedEntry]()
-    if hidden:
+    if state.bans.hidden_sum(board):
         count, banned = await read_rows(
             call,
             requested,
             certificate,
-            lambda snapshot: _banned(snapshot, requested.space, certificate, hidden),
+            lambda snapshot: _banned(snapshot, requested.space, certificate, hides),
         )
     late = services.certifier.late_of(requested.space)
     offset, limit = call.query["offset"], call.query["limit"]
@@ -434,12 +436,12 @@ async def show_late(call: Call) -> LateAnswer:
 
 
 def _banned(
-    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, hidden: frozenset[bytes]
+    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, hides: Callable[[bytes], bool]
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
     count, banned, pace = 0, list[BannedEntry](), Pace()
     for number, row in enumerate(rows_of(snapshot, space, certificate.hash), 1):
-        if row.member is not None and row.member in hidden:
+        if row.member is not None and hides(row.member):
             count += 1
             if len(banned) < LATE_SHOWN_MAX:
                 name = row.member.decode(errors="replace")

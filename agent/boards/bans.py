@@ -17,13 +17,17 @@ seen, that one is written again above it (agent/replica/join.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from copy import copy
 from hashlib import blake2b
-from typing import NamedTuple
-from zlib import crc32
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import NamedTuple, TypeAlias
 
-from agent.boards.buckets import BucketMap, Buckets
+import msgspec
+
+from agent.boards.buckets import Buckets, index_of, indexes_at_most
 from agent.crdt import body, flag
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
@@ -33,6 +37,7 @@ from agent.limits import BODY_BYTES_MAX, HISTORY_BANS_MAX, INT64_MAX
 EVERYWHERE = ""
 """The board name of a ban on all boards."""
 FOREVER_MS = INT64_MAX
+EXPIRED_MAX = 2_000  # returned at once; lifting them wakes the collector for the next
 BY_ITSELF = "until"
 """The author of a lift that an agent writes when a ban expires."""
 
@@ -100,28 +105,61 @@ def ban_in(row: Row) -> tuple[bytes, str] | None:
     return row.member, row.slot[1:].decode(errors="replace")
 
 
+def bans_in(slots: Iterable[tuple[bytes, Value]]) -> list[Ban]:
+    """The active bans among a member's cells, by board."""
+    return [
+        ban_of(slot[1:].decode(errors="replace"), value)
+        for slot, value in sorted(slots)
+        if slot[0] == Kind.FLAG and b"\0" not in slot and flag.is_on(value)
+    ]
+
+
+_Expiries: TypeAlias = dict[str, int]  # board -> when a member's ban expires, in ms
+_pack = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder(dict[bytes, _Expiries]).decode
+_MAP_32 = b"\xdf"  # MessagePack's header of a map, followed by its size in four bytes
+
+
 class Bans:
-    """All bans, by member and board.
+    """The active bans and their expiry. Reasons, authors and lifted bans are only in the cells.
 
     `with_rows` gives new ones; a copy changes by `take` until it is given away. Copies share their
     memory.
     """
 
-    __slots__ = ("_cells", "_earliest_ms", "_ending", "_sums", "standing")
+    __slots__ = ("_buckets", "_expiries", "_members", "_sums", "standing")
 
     def __init__(self) -> None:
-        self._cells: BucketMap[tuple[tuple[str, Value], ...]] = BucketMap()
-        # (until in ms, member, board) of the active bans that expire; each bucket is sorted
-        self._ending: Buckets[tuple[tuple[int, bytes, str], ...]] = Buckets(())
-        self._earliest_ms = FOREVER_MS  # no active ban expires before this
+        self._buckets: Buckets[bytes] = Buckets(b"")  # each a packed map from member to expiries
+        self._expiries: Buckets[int] = Buckets(FOREVER_MS)  # the earliest in each bucket
         # board -> the sum of the digests of its banned members; who is banned everywhere is there
         # alone
         self._sums: dict[str, int] = {}
+        self._members = 0
         self.standing = 0  # active bans, by member and board
 
+    @classmethod
+    def loaded(cls, rows: Iterable[Row]) -> Bans:
+        """The bans in rows that are sorted by member. Much faster than `with_rows`."""
+        bans, expiries = cls(), dict[int, int]()
+        packed, sizes = defaultdict[int, bytearray](bytearray), Counter[int]()
+        for member, its in groupby(rows, attrgetter("member")):
+            boards = {at[1]: row.minor for row in its if (at := ban_in(row)) and row.major % 2}
+            if boards:
+                index = index_of(member)
+                packed[index] += _pack(member) + _pack(boards)
+                sizes[index] += 1
+                expiries[index] = min(expiries.get(index, FOREVER_MS), _earliest([boards]))
+                bans._count(member, boards, 1)
+        buckets = (
+            (index, _MAP_32 + n.to_bytes(4) + packed.pop(index)) for index, n in sizes.items()
+        )
+        bans._buckets, bans._expiries = Buckets(b"", buckets), Buckets(FOREVER_MS, expiries.items())
+        return bans
+
     def __len__(self) -> int:
-        """How many members have ever been banned and are remembered."""
-        return self._cells.size
+        """How many members are banned on any board."""
+        return self._members
 
     def copy(self) -> Bans:
         """The same bans, for `take`."""
@@ -141,67 +179,81 @@ class Bans:
         """Take over one changed cell; one of the history is passed over."""
         if place := ban_in(row):
             member, board = place
-            self._set(member, {**dict(self._cells.get(member) or ()), board: row.value})
+            boards = self._boards(member)
+            boards.pop(board, None)
+            if flag.is_on(row.value):
+                boards[board] = row.minor
+            self._set(member, boards)
 
     def drop(self, member: bytes) -> None:
         """Forget a member, whose cells cease to exist."""
         self._set(member, {})
 
-    def _set(self, member: bytes, cells: Mapping[str, Value]) -> None:
-        before, after = self._active(member), _active(cells.items())
-        self._cells = self._cells.replaced(member, tuple(sorted(cells.items())) or None)
-        self.standing += len(after) - len(before)
-        digest = int.from_bytes(blake2b(member, digest_size=32).digest())
-        for boards, added in ((before, -digest), (after, digest)):
-            for board in (EVERYWHERE,) if EVERYWHERE in boards else boards:
-                self._sums[board] = self._sums.get(board, 0) + added
-        if min([*before.values(), *after.values(), FOREVER_MS]) < FOREVER_MS:
-            index = crc32(member) & 0xFFFF
-            ending = [each for each in self._ending[index] if each[1] != member]
-            ending += [(ms, member, board) for board, ms in after.items() if ms < FOREVER_MS]
-            self._ending = self._ending.replaced(index, tuple(sorted(ending)))
-            self._earliest_ms = min([self._earliest_ms, *after.values()])
+    def _set(self, member: bytes, boards: _Expiries) -> None:
+        index = index_of(member)
+        members = _unpack(bucket) if (bucket := self._buckets[index]) else {}
+        self._count(member, members.pop(member, {}), -1)
+        self._count(member, boards, 1)
+        if boards:
+            members[member] = boards
+        self._buckets = self._buckets.replaced(index, _pack(members) if members else b"")
+        if (earliest_ms := _earliest(members.values())) != self._expiries[index]:
+            self._expiries = self._expiries.replaced(index, earliest_ms)
 
-    def _active(self, member: bytes) -> dict[str, int]:
-        return _active(self._cells.get(member) or ())
+    def _count(self, member: bytes, boards: _Expiries, sign: int) -> None:
+        """Add a member's bans to the counts and sums, or subtract them."""
+        if boards:
+            self._members += sign
+            self.standing += sign * len(boards)
+            digest = sign * int.from_bytes(blake2b(member, digest_size=32).digest())
+            for board in (EVERYWHERE,) if EVERYWHERE in boards else boards:
+                self._sums[board] = self._sums.get(board, 0) + digest
+
+    def _boards(self, member: bytes) -> _Expiries:
+        bucket = self._buckets[index_of(member)]
+        return _unpack(bucket).get(member, {}) if bucket and member in bucket else {}
 
     def lifted(self, before: Bans, rows: Iterable[Row]) -> list[tuple[bytes, str]]:
         """The bans, as (member, board), that these changed cells ended."""
-        if before is self:
+        if self is before:
             return []
         return [
             (member, board)
             for member, board in filter(None, map(ban_in, rows))
-            if board in before._active(member) and board not in self._active(member)
+            if board in before._boards(member) and board not in self._boards(member)
         ]
 
     def hides(self, member: bytes, board: str) -> bool:
         """Whether a member is shown nowhere on a board."""
-        cells = self._cells.get(member)
-        return cells is not None and any(
-            each in (board, EVERYWHERE) and flag.is_on(value) for each, value in cells
-        )
+        if not self._members:
+            return False
+        boards = self._boards(member)
+        return board in boards or EVERYWHERE in boards
 
     def hidden(self, board: str) -> list[bytes]:
         """All members that are banned on a board. This reads all bans."""
-        return [member for member, _ in self._cells.items() if self.hides(member, board)]
+        return [
+            member
+            for _, bucket in self._buckets
+            for member, boards in _unpack(bucket).items()
+            if board in boards or EVERYWHERE in boards
+        ]
 
     def hidden_sum(self, board: str) -> int:
         """The sum of the digests of all members that are banned on a board."""
-        return self._sums.get(EVERYWHERE, 0) + self._sums.get(board, 0)
-
-    def of(self, member: bytes) -> list[Ban]:
-        """A member's bans and lifts as they stand, by board."""
-        return [ban_of(board, value) for board, value in self._cells.get(member) or ()]
+        return sum(self._sums.get(each, 0) for each in {board, EVERYWHERE})
 
     def over(self, now_ms: int) -> list[tuple[bytes, str]]:
-        """(member, board) of the bans that have ended by themselves and are not lifted yet."""
-        if now_ms < self._earliest_ms:
-            return []
-        due = (bucket for _, bucket in self._ending if bucket[0][0] <= now_ms)
-        return [each[1:] for each in sorted(e for bucket in due for e in bucket if e[0] <= now_ms)]
+        """(member, board) of up to EXPIRED_MAX bans that have expired and are not lifted yet."""
+        expired = (
+            (until_ms, member, board)
+            for index in indexes_at_most(self._expiries, now_ms)
+            for member, boards in _unpack(self._buckets[index]).items()
+            for board, until_ms in boards.items()
+            if 0 < until_ms <= now_ms
+        )
+        return [each[1:] for each in sorted(islice(expired, EXPIRED_MAX))]
 
 
-def _active(cells: Iterable[tuple[str, Value]]) -> dict[str, int]:
-    """By board, when each active ban among these cells expires."""
-    return {board: value[1] for board, value in cells if flag.is_on(value)}
+def _earliest(members: Iterable[_Expiries]) -> int:
+    return min([ms for boards in members for ms in boards.values() if ms > 0], default=FOREVER_MS)

@@ -20,9 +20,10 @@ What belongs to a name is what stands under it as a member, as an actor, or as a
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from hashlib import blake2b
+from itertools import islice
 from typing import NamedTuple
 
 from agent.boards.buckets import BucketMap, Buckets
@@ -96,35 +97,27 @@ def names_in(row: Row) -> list[bytes]:
     return names
 
 
-class Owed(NamedTuple):
-    """The work that erasures still need.
-
-    ids: of the tombstones that have their names. confirmed: of these, by one agent.
-    ripe: those that all agents have confirmed, and that still have their names.
-    unconfirmed: agent -> how many names it may still have something of.
-    """
-
-    ids: frozenset[bytes] = frozenset()
-    confirmed: frozenset[bytes] = frozenset()
-    ripe: tuple[bytes, ...] = ()
-    unconfirmed: Mapping[str, int] = {}
-
-
 class Erasures:
     """All tombstones. Only those that still have their names are objects.
 
     `with_rows` gives new ones; a copy changes by `take` until it is given away. Copies share their
     memory.
+
+    Args:
+        finished: the tombstones without names: the first two bytes of their ids as a number, and
+            the other 14 of each, concatenated.
     """
 
-    __slots__ = ("_count", "_ids", "_keys", "_unfinished", "named")
+    __slots__ = ("_count", "_ids", "_keys", "_named", "_unfinished")
 
-    def __init__(self) -> None:
+    def __init__(self, finished: Sequence[tuple[int, bytes]] = ()) -> None:
         self._keys: frozenset[bytes] = frozenset()
-        self._ids: Buckets[bytes] = Buckets(b"")  # by the first two bytes, the other 14 of each
+        self._ids: Buckets[bytes] = Buckets(b"", finished)  # of all tombstones, in that form
         # Without a name: confirmations that arrived before their tombstone.
         self._unfinished: BucketMap[Tombstone] = BucketMap()
-        self._count = self.named = 0
+        self._count = sum(len(tails) for _, tails in finished) // (HASH_BYTES - 2)
+        # The tombstones with names, counted by the agents that have confirmed them.
+        self._named: Counter[frozenset[str]] = Counter()
 
     def __len__(self) -> int:
         """How many names were erased."""
@@ -132,7 +125,9 @@ class Erasures:
 
     def copy(self) -> Erasures:
         """The same erasures, for `take`."""
-        return copy(self)
+        erasures = copy(self)
+        erasures._named = self._named.copy()
+        return erasures
 
     def with_rows(self, rows: Iterable[Row]) -> Erasures:
         """The erasures after these changed cells; rows of other spaces are passed over."""
@@ -155,8 +150,7 @@ class Erasures:
                 if known is not None or not self.has(row.member):
                     known = known or Tombstone(row.member, 0, None, {})
                     confirmed = {**known.confirmed, name_of(row.slot): row.minor}
-                    known = known._replace(confirmed=confirmed)
-                    self._unfinished = self._unfinished.replaced(row.member, known)
+                    self._replace(row.member, known, known._replace(confirmed=confirmed))
 
     def _take_tombstone(self, row: Row) -> None:
         id_, known = row.member, self._unfinished.get(row.member)
@@ -167,8 +161,16 @@ class Erasures:
         new = None
         if row.major == 1:
             new = Tombstone(id_, row.minor, row.body, {} if known is None else known.confirmed)
-        self.named += (new is not None) - (known is not None and known.name is not None)
+        self._replace(id_, known, new)
+
+    def _replace(self, id_: bytes, old: Tombstone | None, new: Tombstone | None) -> None:
         self._unfinished = self._unfinished.replaced(id_, new)
+        for tombstone, sign in ((old, -1), (new, 1)):
+            if tombstone is not None and tombstone.name is not None:
+                agents = frozenset(tombstone.confirmed)
+                self._named[agents] += sign
+                if not self._named[agents]:
+                    del self._named[agents]
 
     @property
     def keys(self) -> frozenset[bytes]:
@@ -213,23 +215,30 @@ class Erasures:
         )
         return [*map(self.tombstone, sorted(ids))]
 
-    def owed(self, agents: Iterable[str], agent: str) -> Owed:
-        """The work that is left for one agent, in a ring of these agents."""
-        tombstones = [each for _, each in self._unfinished.items() if each.name is not None]
+    @property
+    def named(self) -> int:
+        """How many tombstones still have their names."""
+        return self._named.total()
+
+    def unfinished(self) -> Iterator[Tombstone]:
+        """The tombstones that still have their names."""
+        return (each for _, each in self._unfinished.items() if each.name is not None)
+
+    def unconfirmed(self, agents: Iterable[str]) -> dict[str, int]:
+        """By agent, how many names it has yet to delete; without agents that have none."""
+        counts = {
+            agent: sum(count for group, count in self._named.items() if agent not in group)
+            for agent in agents
+        }
+        return {agent: count for agent, count in counts.items() if count}
+
+    def ripe(self, agents: Iterable[str], limit: int | None = None) -> tuple[bytes, ...]:
+        """The ids of the tombstones that all these agents have confirmed, and that have names."""
         ring = frozenset(agents)
-        unconfirmed: Counter[str] = Counter()
-        ripe = []
-        for each in tombstones:
-            lacking = ring - each.confirmed.keys()
-            unconfirmed.update(lacking)
-            if ring and not lacking:
-                ripe.append(each.id)
-        return Owed(
-            frozenset(each.id for each in tombstones),
-            frozenset(each.id for each in tombstones if agent in each.confirmed),
-            tuple(ripe),
-            unconfirmed,
-        )
+        if not ring or not any(ring <= group for group in self._named):
+            return ()
+        ids = (each.id for each in self.unfinished() if ring <= each.confirmed.keys())
+        return tuple(islice(ids, limit))
 
     def redacts(self, names: Iterable[bytes]) -> bool:
         """Whether a log line or report about these names must omit them."""

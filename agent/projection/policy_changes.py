@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 
 from agent.boards.bans import ban_in
 from agent.boards.catalog import BoardWindow
-from agent.boards.erasures import Erasures
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import (
@@ -53,7 +52,7 @@ class PolicyChanges:
         nameless = False
         for row in rows:
             if row.space == ERASED_SPACE and row.slot[0] == Kind.ERASURE:
-                name = row.body if row.major == 1 else _name_before(known, row.member)
+                name = row.body if row.major == 1 else known.tombstone(row.member).name
                 nameless = nameless or not name
                 if name:
                     change = await self._erase(name, before, change)
@@ -110,14 +109,6 @@ class PolicyChanges:
             return change
         await self._writer.write(change)
         return Change()
-
-
-def _name_before(erased: Erasures, tombstone: bytes) -> bytes | None:
-    """The name of a tombstone that has dropped it since; None where it is not known."""
-    try:
-        return erased.tombstone(tombstone).name
-    except KeyError:
-        return None
 
 
 def _spaces_of(snapshot: SqliteSnapshot, names: Sequence[str]) -> dict[str, list[bytes]]:

@@ -17,6 +17,7 @@ from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
 from agent.region.shard_client import ShardCall, Shards
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
@@ -27,6 +28,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 ROWS_MAX = 2_000  # of one answer: one transaction, as a chunk of a peer
 READS_MAX = 10  # parts of the log that one answer covers
+CHECKPOINT_LSNS = 50_000  # of shard 0's log: a restarted shard copies at most this much again
 HOLD_S = 1.0  # for which an answer waits for a change
 LOST_S = 3.0  # after which a shard that asks no more is not waited for
 RETRY_S = 0.2
@@ -60,7 +62,8 @@ class PolicyCopies:
         self._queue = queue
         self._readers = readers
         self._loop = BackgroundLoop("policy_copies", self._turn, retry_s=RETRY_S)
-        self._copied_to = (0, 0)  # the log of shard 0, and up to where it is copied here
+        # The log of shard 0, and up to where it is copied here.
+        self._copied_to = _checkpoint(queue.state)
         self._seen = _policy_of(queue.state)
         self._changed_lsn = self._seen_lsn = queue.state.lsn
         self._asked: dict[int, tuple[PolicyAsked, float]] = {}
@@ -90,6 +93,10 @@ class PolicyCopies:
         if rows:
             await self._queue.submit(Import(rows))
         self._copied_to = answer.log, answer.lsn
+        log, lsn = _checkpoint(self._queue.state)
+        if answer.lsn - (lsn if log == answer.log else 0) >= CHECKPOINT_LSNS:
+            values = {Checkpoint.POLICY_LOG: answer.log, Checkpoint.POLICY_LSN: answer.lsn}
+            await self._queue.submit(SetCheckpoints(values))
         return 0.0
 
     def _new(self, rows: Iterable[Row]) -> Iterable[Row]:
@@ -126,6 +133,10 @@ class PolicyCopies:
             return PolicyRows(log, max(asked.lsn, self._seen_lsn), [])
         lsn, rows = await self._readers.read(lambda snapshot: _changes(snapshot, asked.lsn))
         return PolicyRows(log, lsn, rows)
+
+
+def _checkpoint(state: State) -> tuple[int, int]:
+    return Checkpoint.POLICY_LOG.of(state), Checkpoint.POLICY_LSN.of(state)
 
 
 def _policy_of(state: State) -> tuple[object, ...]:

@@ -17,9 +17,7 @@ import structlog
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import REDACTED
-from agent.boards.possible import is_possible
 from agent.crdt.cell import Key
-from agent.crdt.fingerprint import is_intact
 from agent.crdt.space import is_own
 from agent.errors import ExchangeRefused, StoreError
 from agent.gossip.peer_connection import PeerConnection
@@ -41,6 +39,7 @@ from agent.repair.recount import Recount, Recounting
 from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
+from agent.store.own_spaces import impossible_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -363,14 +362,8 @@ class CellScrubber:
         """
 
         def read(snapshot: SqliteSnapshot) -> list[Key]:
-            impossible: list[Key] = []
-            for space in filter(is_own, snapshot.spaces()):
-                after = START
-                while cells := snapshot.stored_after(space, after, None, CELLS_MAX):
-                    after = cells[-1].row[1:3]
-                    rows = (cell.row for cell in cells if is_intact(cell))
-                    impossible += [row.key for row in rows if not is_possible(row)]
-            return impossible
+            own = filter(is_own, snapshot.spaces())
+            return [key for space in own for key in impossible_in(snapshot.connection, space)]
 
         await self._set_aside(await self.readers.read(read))
 

@@ -5,7 +5,7 @@ agent/retention/collector.py decides what is due.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from agent.boards import erasures
 from agent.boards.due_marks import DueMark
@@ -18,7 +18,6 @@ from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, is_own
 from agent.crdt.total import Total, grown, total_of
 from agent.limits import INT64_MAX
-from agent.replica.exchange import Reading
 from agent.replica.join import Join
 from agent.replica.operation import Operation, StoreOperation
 from agent.replica.write_batch import WriteBatch
@@ -83,26 +82,14 @@ class ConfirmErasures(Operation):
 
 
 @dataclass(frozen=True, slots=True)
-class MoveCursor(Operation):
-    """Store how far a stage of erasure has processed this agent's own log. Not replicated."""
-
-    cursor: int
-    lsn: int
-
-    def apply(self, batch: WriteBatch) -> bool:
-        """Move the cursor."""
-        state = batch.state
-        cursors = {log: at for log, at in state.cursors.items() if log != self.cursor}
-        cursors[self.cursor] = Reading(state.agent, self.lsn)
-        batch.state = replace(state, cursors=cursors)
-        return True
-
-
-@dataclass(frozen=True, slots=True)
 class ForgetNames(Operation):
     """Take the names out of tombstones that every agent has confirmed."""
 
     ids: tuple[bytes, ...]
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The cells of the tombstones."""
+        return ReadSet({*map(erasures.tombstone_cell, self.ids)})
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the tombstones that have a name without it."""

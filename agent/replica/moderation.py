@@ -17,7 +17,7 @@ from agent.replica.join import Join
 from agent.replica.operation import Operation
 from agent.replica.write_batch import WriteBatch
 
-UNGATED_MAX = 200_000  # the bans, and the erasures, that agents without LARGE_MODERATION support
+UNGATED_MAX = 200_000  # banned members, and erasures, without LARGE_MODERATION
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class SetBan(Operation):
         current = batch.value(bans.ban_key(self.member, self.board))
         if batch.state.bans.standing >= BANS_MAX and not flag.is_on(current):
             raise TooLarge(f"bans: the limit of {BANS_MAX} active bans is reached")
-        if batch.state.bans.standing >= UNGATED_MAX and not flag.is_on(current):
+        if len(batch.state.bans) >= UNGATED_MAX and not flag.is_on(current):
             batch.state.ring.require(LARGE_MODERATION)
         new = bans.banned(current, self.until_ms, self.reason, self.by, batch.now_ms)
         if current is not None and flag.is_on(current):
@@ -138,6 +138,11 @@ class Erase(Operation):
     key: bytes
 
     from_client = True
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The cell of the tombstone."""
+        key = batch.state.erased.key or self.key
+        return ReadSet({erasures.tombstone_cell(erasures.id_of(self.name, key))})
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the tombstone."""

@@ -6,25 +6,28 @@
     vacuum     overwrite what was deleted, at a bounded share of the time
     attest     mark this agent's confirmation as purged, for tombstones without a name
 
-Progress is stored as cursors in the database. A restart therefore repeats nothing that is finished,
-while an old copy of the file has old cursors and is purged again.
+Progress is stored as checkpoints in the database. A restart therefore repeats nothing that is
+finished, while an old copy of the file has old checkpoints and is purged again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
 from functools import partial
+from pathlib import Path
 
 import structlog
 
-from agent.boards.erasures import KEY_MEMBER, Erasures, Owed
-from agent.crdt.cell import Key, Row
+from agent.boards.erasures import CONFIRMED, KEY_MEMBER, PURGED, Erasures, confirmation_cell
+from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
 from agent.errors import StoreError
-from agent.replica.collection import ConfirmErasures, ForgetNames, MoveCursor
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+from agent.replica.collection import ConfirmErasures, ForgetNames
 from agent.replica.state import State
+from agent.retention.older_copies import older_copies
 from agent.retention.purge import Purge
 from agent.store.commit_queue import CommitQueue
 from agent.store.own_log import changes_in
@@ -33,11 +36,13 @@ from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-CONFIRMED_CURSOR, ATTESTED_CURSOR = -1, -2  # in `State.cursors`; real log IDs are positive
 BATCH_MAX = 200  # tombstones in one transaction
+TURN_MAX = 10_000  # tombstones per stage and turn, so that a backlog does not delay expiry
+READ_ROWS = 2_000  # of the log at once
 DROP_CELLS = 100  # in one transaction, which delays a client's write by some 10 ms
 NAMES_MAX = 100_000  # of one pass; for more, every cell is read instead
 VACUUM_REST_TIMES = 10  # the pause after a vacuum, as a multiple of the time that it took
+VACUUM_DELAY_S = 10.0  # at most, while further erasures arrive: one vacuum serves them all
 VACUUM_RETRY_S = 60.0  # at least, after one that failed
 SCAN_CELLS_PER_S = 30_000.0  # searched for erased names: a fifth of a core
 
@@ -61,21 +66,23 @@ class Eraser:
         self._queue, self._readers = queue, readers
         self._shown, self._drop, self._damaged = shown, drop, damaged
         # Positions in the log up to which each stage is finished.
-        self._purged = self._confirmed = _cursor(queue.state, CONFIRMED_CURSOR)
-        self._vacuumed = self._attested = _cursor(queue.state, ATTESTED_CURSOR)
+        self._purged = self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
+        self._vacuumed = self._attested = Checkpoint.ATTESTED.of(queue.state)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
         self._pass: tuple[Purge, State] | None = None
         self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
-        self._owed, self._owed_of = Owed(), (queue.state.erased.copy(), queue.state.ring)
         self._vacuum_at = 0.0
+        self._vacuum_due_at: float | None = None
+        self._copies: list[Path] = []
         self.vacuum_error = ""
         self.confirmed = self.forgotten = 0
 
     @property
     def unconfirmed(self) -> Mapping[str, int]:
         """By agent, the number of erased names that it has yet to delete."""
-        return self._owed.unconfirmed
+        state = self._queue.state
+        return state.erased.unconfirmed(state.ring.names())
 
     def unpurged(self) -> int:
         """How many erased names may still have cells here."""
@@ -128,7 +135,7 @@ class Eraser:
         names: list[bytes] = []
         has_changes = has_key = False
         while lsn < state.lsn:
-            lsn, rows = changes_in(snapshot, (ERASED_SPACE,), lsn, state.lsn, 2_000)
+            lsn, rows = changes_in(snapshot, (ERASED_SPACE,), lsn, state.lsn, READ_ROWS)
             for row in rows:
                 has_key = has_key or row.member == KEY_MEMBER
                 if row.slot[0] != Kind.ERASURE:
@@ -153,68 +160,80 @@ class Eraser:
         await self._confirm()
         await self._forget()
         await self._vacuum()
-        upto = min(self._vacuumed, self._confirmed)
-        if self._attested < upto and not await asyncio.to_thread(self._has_snapshot):
-            async for rows in self._tombstones(self._attested, upto):
-                if ids := tuple(row.member for row in rows if row.major > 1):
-                    await self._queue.submit(ConfirmErasures(ids, purged=True))
-            await self._queue.submit(MoveCursor(ATTESTED_CURSOR, upto))
-            self._attested = upto
-
-    def _has_snapshot(self) -> bool:
-        """Whether a copy of the database is kept for a joining agent; it may hold the names."""
-        return any(self._readers.store.path.parent.glob("*/snapshot-*"))
+        await self._attest()
 
     async def _confirm(self) -> None:
         upto = max((purged for lsn, purged in self._unshown if self._shown(lsn)), default=0)
         if upto <= self._confirmed:
             return
         await self._readers.sweep()  # the tables have the names until then
-        async for rows in self._tombstones(self._confirmed, upto):
-            ids = tuple(row.member for row in rows)
-            if (await self._queue.submit(ConfirmErasures(ids))).changed:
-                self.confirmed += len(ids)
-        await self._queue.submit(MoveCursor(CONFIRMED_CURSOR, upto))
-        self._confirmed = upto
-        self._unshown = [each for each in self._unshown if each[1] > upto]
+        self._confirmed = await self._acknowledge(Checkpoint.CONFIRMED, self._confirmed, upto)
+        self._unshown = [each for each in self._unshown if each[1] > self._confirmed]
 
     async def _forget(self) -> None:
         state = self._queue.state
-        if self._owed_of[0] is not state.erased or self._owed_of[1] is not state.ring:
-            self._owed = await asyncio.to_thread(state.erased.owed, state.ring.names(), state.agent)
-            self._owed_of = state.erased, state.ring
-        if state.caught_up:
-            ripe = self._owed.ripe
-            for start in range(0, len(ripe), BATCH_MAX):
-                await self._queue.submit(ForgetNames(ripe[start : start + BATCH_MAX]))
-            self.forgotten += len(ripe)
-            self._owed = self._owed._replace(ripe=())
+        if not state.caught_up or not state.erased.named:
+            return
+        ripe = await asyncio.to_thread(state.erased.ripe, state.ring.names(), TURN_MAX)
+        for start in range(0, len(ripe), BATCH_MAX):
+            await self._queue.submit(ForgetNames(ripe[start : start + BATCH_MAX]))
+        self.forgotten += len(ripe)
 
     async def _vacuum(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._vacuumed >= self._purged or loop.time() < self._vacuum_at:
+        if self._vacuumed >= self._purged:
             return
         began, rest_s, upto = loop.time(), 0.0, self._purged
+        self._vacuum_due_at = self._vacuum_due_at or began + VACUUM_DELAY_S
+        has_more = self._queue.state.erased is not self._known
+        if began < self._vacuum_at or (has_more and began < self._vacuum_due_at):
+            return
         try:
             if await self._readers.vacuum():
-                self._vacuumed = upto
+                self._vacuumed, self._vacuum_due_at = upto, None
             self.vacuum_error = ""
         except StoreError as error:  # no room for it, or writes could not wait
             self.vacuum_error, rest_s = str(error), VACUUM_RETRY_S
             logger.warning("vacuum_failed", error=str(error))
         self._vacuum_at = loop.time() + max(rest_s, VACUUM_REST_TIMES * (loop.time() - began))
 
-    async def _tombstones(self, after: int, upto: int) -> AsyncIterator[list[Row]]:
-        """The tombstones that were last changed in a range of the log, in batches."""
-        while after < upto:
-            after, rows = await self._readers.read(
-                partial(changes_in, spaces=(ERASED_SPACE,), after=after, upto=upto, limit=BATCH_MAX)
-            )
-            if tombstones := [row for row in rows if row.slot[0] == Kind.ERASURE]:
-                yield tombstones
+    async def _attest(self) -> None:
+        upto = min(self._vacuumed, self._confirmed)
+        if upto <= self._attested:
+            return
+        copies = await asyncio.to_thread(older_copies, self._readers.store.path)
+        if copies and copies != self._copies:
+            logger.warning("purge_waits_for_copies", files=[*map(str, copies)])
+        self._copies = copies
+        if not copies:
+            self._attested = await self._acknowledge(Checkpoint.ATTESTED, self._attested, upto)
+
+    async def _acknowledge(self, stage: Checkpoint, after: int, upto: int) -> int:
+        """Confirm or attest the next tombstones in a range of the log; returns the lsn reached."""
+        purged, count = stage == Checkpoint.ATTESTED, 0
+        while after < upto and count < TURN_MAX:
+            read = partial(_unacknowledged, after=after, upto=upto, purged=purged)
+            after, ids = await self._readers.read(read)
+            for start in range(0, len(ids), BATCH_MAX):
+                await self._queue.submit(ConfirmErasures(ids[start : start + BATCH_MAX], purged))
+            count += len(ids)
+            self.confirmed += 0 if purged else len(ids)
+        await self._queue.submit(SetCheckpoints({stage: after}))
+        return after
 
 
-def _cursor(state: State, cursor: int) -> int:
-    """A stored position; 0 if the file was copied from another agent."""
-    reading = state.cursors.get(cursor)
-    return reading.lsn if reading is not None and reading.agent == state.agent else 0
+def _unacknowledged(
+    snapshot: SqliteSnapshot, after: int, upto: int, *, purged: bool
+) -> tuple[int, tuple[bytes, ...]]:
+    """The next tombstones in a range of the log that this agent has yet to confirm, or to attest.
+
+    Returns the lsn up to which the log was read, and their ids.
+    """
+    lsn, rows = changes_in(snapshot, (ERASED_SPACE,), after, upto, READ_ROWS)
+    keys = [
+        confirmation_cell(row.member, snapshot.state.agent)
+        for row in rows
+        if row.slot[0] == Kind.ERASURE and (row.major > 1 or not purged)
+    ]
+    stored, major = snapshot.values_of(keys), PURGED if purged else CONFIRMED
+    return lsn, tuple(key[1] for key in keys if key not in stored or stored[key][0] < major)

@@ -12,19 +12,18 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any
 
-from agent.boards.bans import Bans
+from agent.boards.bans import Ban, Bans, bans_in
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
-from agent.boards.possible import ASIDE_PREFIX, Aside, aside_in, is_possible
+from agent.boards.possible import ASIDE_PREFIX, Aside, aside_in
 from agent.boards.rules.base import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, Value, row_of
-from agent.crdt.fingerprint import fingerprint, fits, is_row, is_value
+from agent.crdt.fingerprint import fingerprint, is_row, is_value
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind
 from agent.crdt.space import (
     BANS_SPACE,
     BOARDS_SPACE,
-    ERASED_SPACE,
     MARKS_SPACE,
     RING_SPACE,
     is_own,
@@ -48,6 +47,7 @@ from agent.store.lookup import (
     total_in,
 )
 from agent.store.memtable import Version, View
+from agent.store.own_spaces import intact_rows, load_bans, load_erasures
 from agent.store.runs import Runs
 from agent.store.tables import Cell, Tables, find_cell
 from agent.store.total_fold import add_up
@@ -352,6 +352,10 @@ class SqliteSnapshot(Tables):
         """All cells of one member, as (slot, value)."""
         return [(cell[1], cell[2:5]) for cell in self._cells_of(space, member)]
 
+    def bans_of(self, member: bytes) -> list[Ban]:
+        """A member's active bans, by board."""
+        return bans_in(cell for cell in self.slots_of(BANS_SPACE, member) if is_value(cell[1]))
+
     def slots_from(
         self, space: bytes, member: bytes, prefix: bytes, after: bytes, limit: int
     ) -> list[tuple[bytes, Value]]:
@@ -542,22 +546,18 @@ def _merged(
         following = next(changed, None)
 
 
-def view_of(db: sqlite3.Connection) -> View:
-    """The state that the tables hold. `times` start empty: they are learned again."""
+def view_of(
+    db: sqlite3.Connection, bans: Bans | None = None, erased: Erasures | None = None
+) -> View:
+    """The state that the tables hold. `times` start empty: they are learned again.
+
+    Args:
+        bans, erased: those of the tables, if they are known; loading millions takes seconds.
+    """
     row = db.execute(
         "SELECT agent, inc, log, seq, lsn, hlc, boot, nonce, burnt, complete, facts, cells,"
         " commits FROM state"
     ).fetchone()
-
-    def intact_rows(space: bytes) -> Iterator[Row]:
-        """The rows of an own space, without damaged ones and impossible values."""
-        cells = db.execute(
-            "SELECT member, slot, major, minor, body, inc, seq, print FROM cells"
-            " WHERE space IN (SELECT id FROM spaces WHERE space = ?)",
-            (space,),
-        )
-        rows = ((row_of((space, *cell)), mark) for *cell, mark in cells)
-        return (row for row, mark in rows if is_row(row) and fits(row, mark) and is_possible(row))
 
     cursors = db.execute("SELECT log, agent, lsn FROM cursors ORDER BY rowid")
     state = State(
@@ -570,8 +570,8 @@ def view_of(db: sqlite3.Connection) -> View:
         vv=newest_of(dict(db.execute("SELECT inc, seq FROM vv")), row[1]),
         times={},
         cursors={log: Reading(agent, lsn) for log, agent, lsn in cursors},
-        catalog=Catalog().with_rows([*intact_rows(BOARDS_SPACE)]),
-        ring=Ring().with_rows([*intact_rows(RING_SPACE)]),
+        catalog=Catalog().with_rows([*intact_rows(db, BOARDS_SPACE)]),
+        ring=Ring().with_rows([*intact_rows(db, RING_SPACE)]),
         boot=Boot(row[6], row[7]),
         retired_because=unpack_retirement(row[8]),
         seen=dict(db.execute("SELECT inc, seq FROM seen")),
@@ -582,9 +582,9 @@ def view_of(db: sqlite3.Connection) -> View:
         caught_up=bool(row[9]),
         records=row[10],
         touched_floor=row[4],
-        marks=RetentionMarks().with_rows([*intact_rows(MARKS_SPACE)]),
-        bans=Bans().with_rows(intact_rows(BANS_SPACE)),
-        erased=Erasures().with_rows(intact_rows(ERASED_SPACE)),
+        marks=RetentionMarks().with_rows([*intact_rows(db, MARKS_SPACE)]),
+        bans=load_bans(db) if bans is None else bans,
+        erased=load_erasures(db) if erased is None else erased,
         aside=_aside_of(db),
     )
     return View(state, row[12], row[11])

@@ -29,6 +29,7 @@ import structlog
 from agent.boards.rules.base import ReadSet
 from agent.child_process import import_environment
 from agent.crdt.cell import Key, Row
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
@@ -572,7 +573,11 @@ class SqliteStore:
 
         with self._committing:
             changed = self._on_tables(change, after_flush=True)
-            view = self._tables.submit(view_of, self._db).result()
+            keys = [*(row.key for row in rows), *(correction.dropped if correction else ())]
+            spaces, state = {key[0] for key in keys}, self.view.state
+            bans = None if BANS_SPACE in spaces else state.bans
+            erased = None if ERASED_SPACE in spaces else state.erased
+            view = self._tables.submit(view_of, self._db, bans, erased).result()
             with self._viewing:
                 self._change_runs(view)
         return changed
@@ -683,7 +688,7 @@ class SqliteStore:
             " inc = ifnull(?, inc), complete = complete > ?, commits = ?",
             (*boot, pack_retirement(retired_because), new_log, new_inc, incomplete, number),
         )
-        self.view = view_of(self._db)
+        self.view = view_of(self._db, self.view.state.bans, self.view.state.erased)
         end_journal(former, is_needed=bool(self._trouble))
         self._former, self._trouble = [], ""
         return boot

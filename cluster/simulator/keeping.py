@@ -102,10 +102,10 @@ def _purge_finals(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> Non
 
 def _erasures(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:
     names = [member.name for member in agent.state.ring.active()]
-    owed = agent.state.erased.owed(names, agent.name)
-    if owed.ids > owed.confirmed:
-        agent.run([ConfirmErasures(tuple(sorted(owed.ids - owed.confirmed)))], now_ms)
-    ripe = agent.state.erased.owed(names, agent.name).ripe
+    unfinished = agent.state.erased.unfinished()
+    if ids := sorted(each.id for each in unfinished if agent.name not in each.confirmed):
+        agent.run([ConfirmErasures(tuple(ids))], now_ms)
+    ripe = agent.state.erased.ripe(names)
     if ripe and agent.state.caught_up:
         seen["name forgotten"] += 1
         agent.run([ForgetNames(ripe)], now_ms)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from agent.boards.bans import BY_ITSELF
+from agent.boards.bans import BY_ITSELF, ban_key, ban_of
 from agent.boards.rules.base import Group
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
@@ -168,7 +168,8 @@ async def test_a_ban_ends_by_itself_and_is_lifted_alike_everywhere(tmp_path: Pat
         await ring.all(lambda agent: not agent.queue.state.bans.hides(b"m", "daily"))
         await same_state(ring)
         for agent in ring.agents.values():
-            (ban,) = agent.queue.state.bans.of(b"m")
+            values = await agent.readers.read(lambda at: at.values_of([ban_key(b"m", "daily")]))
+            ban = ban_of("daily", *values.values())
             assert (ban.length, ban.by, ban.at_ms) == (2, BY_ITSELF, NOON + MINUTE)
 
 

@@ -115,7 +115,7 @@ async def test_an_erased_member_goes_everywhere_and_stays_gone(tmp_path: Path) -
             left = await named(agent)
             assert len(left) == 1, left  # the tombstone, for c
             assert await agent.total("photo", "likes") == 3
-            assert not agent.queue.state.bans.of(ERASED.encode())
+            assert not agent.queue.state.bans.hides(ERASED.encode(), "")
 
         assert await candidates(a) == {b"", b"else"}  # the place goes on, and its versions
         dropped = [agent.collector.counts.dropped for agent in (a, b)]

@@ -184,8 +184,7 @@ async def test_a_name_erased_while_rows_are_fetched_is_not_kept(
         put_back(ring, "c")
 
         async def confirmed() -> bool:
-            found = ring.agents["c"].queue.state.erased.find(b"q")
-            return found is not None and "c" in found.confirmed
+            return ring.agents["c"].collector.counts.confirmed == 1
 
         async def late(queue: CommitQueue, operation: Any) -> Any:
             if isinstance(operation, StoreFinalChunks) and not queue.state.erased.closed(b"q"):

@@ -158,10 +158,10 @@ def test_a_tombstone_keeps_its_name_until_all_have_confirmed() -> None:
         assert (stone.id, stone.name, stone.erased_ms) == (its, b"m", NOW_MS)
         assert agent.changed(ConfirmErasures((its,)))
         assert not agent.changed(ConfirmErasures((its,)))
-    assert a.state.erased.owed("ab", "a").ripe == ()
+    assert a.state.erased.ripe("ab") == ()
     meet(a, b)
-    owed = a.state.erased.owed("ab", "a")
-    assert (owed.ripe, owed.unconfirmed, a.state.erased.named) == ((its,), {}, 1)
+    erased = a.state.erased
+    assert (erased.ripe("ab"), erased.unconfirmed("ab"), erased.named) == ((its,), {}, 1)
     assert a.changed(ForgetNames((its,)))
     assert not a.changed(ForgetNames((its,)))
     meet(a, b)

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from agent.boards.bans import Bans, ban_key, history_of
+from agent.boards.bans import Bans, ban_key, ban_of, history_of
 from agent.boards.due_marks import DueMark
 from agent.boards.erasures import Erasures
+from agent.boards.rules.base import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
@@ -65,6 +66,11 @@ def test_a_ban_for_ever_outlives_a_short_one_of_another_region(first: str) -> No
     meet(a, b, c, now_ms=end_ms)
     check_equal([a, b, c])
     assert a.state.bans.hides(b"m", "b")
+
+
+def stored_ban(agent):
+    key = ban_key(b"m", "b")
+    return ban_of("b", agent.store.load(ReadSet({key})).cells[key].value)
 
 
 def test_a_ban_hides_and_its_lift_shows_again() -> None:
@@ -140,7 +146,7 @@ def test_a_ban_outlives_a_lift_that_had_not_seen_it() -> None:
     meet(a, b)
     check_equal([a, b])
     assert a.state.bans.hides(b"m", "b")
-    (its,) = b.state.bans.of(b"m")
+    its = stored_ban(b)
     assert (its.reason, its.length) == ("again", 3)
 
 
@@ -149,7 +155,7 @@ def test_the_same_ban_again_changes_nothing() -> None:
     assert a.changed(ban(until_ms=NOW_MS + 5))
     assert not a.changed(ban(until_ms=NOW_MS + 5))
     assert a.changed(ban())
-    (its,) = a.state.bans.of(b"m")
+    its = stored_ban(a)
     assert (its.length, its.until_ms, its.on) == (3, None, True)
 
 
@@ -212,11 +218,11 @@ def test_what_a_batch_notes_is_not_seen_in_the_state_before_it() -> None:
     (a,) = three(DAILY, names="a")
     a.must(ban(b"m"), ban(b"n", until_ms=NOW_MS + 5), Erase(b"x", KEY_16))
     before = a.state
-    seen = [before.bans.of(b"m"), before.bans.over(NOW_MS + 5), before.erased.all()]
+    seen = [before.bans.hidden("b"), before.bans.over(NOW_MS + 5), before.erased.all()]
     a.must(lift(b"m"), ban(b"n"), ban(b"o"), Erase(b"y", KEY_16), Erase(b"n", KEY_16))
     a.drop(*[key for key in a.cells() if key[:2] == (BANS_SPACE, b"n")])
-    assert seen == [before.bans.of(b"m"), before.bans.over(NOW_MS + 5), before.erased.all()]
-    assert (len(before.bans), len(a.state.bans)) == (2, 2)
+    assert seen == [before.bans.hidden("b"), before.bans.over(NOW_MS + 5), before.erased.all()]
+    assert (len(before.bans), len(a.state.bans)) == (2, 1)
     assert a.state.bans.over(NOW_MS + 5) == []
     assert [a.state.bans.hides(its, "b") for its in (b"m", b"n", b"o")] == [False, False, True]
 
@@ -243,7 +249,7 @@ def test_banned_members_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     (a,) = three(DAILY, names="a")
     a.must(ban(b"m"), ban(b"n"))
     assert isinstance(refusal(a, ban(b"o")), TooLarge)
-    a.must(LiftBan(b"m", a.state.bans.of(b"m")[0].board, "", "ops"))
+    a.must(LiftBan(b"m", "b", "", "ops"))
     assert a.changed(ban(b"o")), "a lifted ban frees its place"
 
 
@@ -252,7 +258,7 @@ def test_a_ban_of_another_form_is_one_all_the_same(body: bytes) -> None:
     (a,) = three(DAILY, names="a")
     a.take(Row(*ban_key(b"m", "b"), 1, 0, body, 9, 1))
     assert a.state.bans.hides(b"m", "b")
-    assert [(its.reason, its.by) for its in a.state.bans.of(b"m")] == [("", "")]
+    assert (stored_ban(a).reason, stored_ban(a).by) == ("", "")
     assert a.changed(lift())
 
 

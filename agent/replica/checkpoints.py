@@ -1,0 +1,51 @@
+"""Checkpoints: the progress of local background work, stored with the data and not replicated.
+
+They are kept among the cursors of peers' logs, under negative keys, which no log has. An old copy
+of a file therefore has old checkpoints, and earlier releases ignore them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import IntEnum
+
+from agent.replica.exchange import Reading
+from agent.replica.operation import Operation
+from agent.replica.state import State
+from agent.replica.write_batch import WriteBatch
+
+
+class Checkpoint(IntEnum):
+    """What a checkpoint records. The values are stored."""
+
+    CONFIRMED = -1  # the lsn up to which this agent has confirmed tombstones
+    ATTESTED = -2  # the lsn up to which it has reported them as purged
+    POLICY_LOG = -3  # the log of shard 0 that this shard copies
+    POLICY_LSN = -4  # and up to where
+
+    def of(self, state: State) -> int:
+        """The stored value; 0 if there is none, or if the file was copied from another agent."""
+        reading = state.cursors.get(self)
+        return reading.lsn if reading is not None and reading.agent == state.agent else 0
+
+
+@dataclass(frozen=True, slots=True)
+class SetCheckpoints(Operation):
+    """Store checkpoints together."""
+
+    values: Mapping[Checkpoint, int]
+
+    def writes(self, state: State) -> bool:
+        """It makes no cells."""
+        return False
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Move them to the end of the cursors, where the store keeps changed ones."""
+        state = batch.state
+        moved = {int(key): Reading(state.agent, value) for key, value in self.values.items()}
+        changed = {key: at for key, at in moved.items() if state.cursors.get(key) != at}
+        if changed:
+            kept = {log: at for log, at in state.cursors.items() if log not in changed}
+            batch.state = replace(state, cursors=kept | changed)
+        return bool(changed)

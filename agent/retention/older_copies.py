@@ -1,0 +1,21 @@
+"""Finds the copies of a database that Tallyring itself has left in the data directory."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+_SHARD_FOLDER = re.compile(r"shard-\d+(-of-\d+)")
+
+
+def older_copies(database: Path) -> list[Path]:
+    """The files that may hold names which have left the database.
+
+    These are snapshots for joining agents, and the databases that a restore or a split replaced.
+    """
+    folder, name = database.parent, database.name
+    copies = [*folder.glob("snapshots/snapshot-*"), *folder.glob(f"{name}.before-restore-*")]
+    if shard := _SHARD_FOLDER.fullmatch(folder.name):
+        former = [each for each in folder.parent.glob("shard-*") if not each.match(f"*{shard[1]}")]
+        copies += [path for each in (folder.parent, *former) for path in each.glob(f"{name}*")]
+    return sorted(copies)
