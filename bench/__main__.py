@@ -31,6 +31,7 @@ from bench.links import links
 from bench.load import LoadError
 from bench.match import match
 from bench.merges import merges
+from bench.outage import outage
 from bench.ranks import ranks
 from bench.reads import reads
 from bench.refill import refill
@@ -56,7 +57,7 @@ ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
 INCREMENTAL = {
     each.__name__: each
     for each in (match, expiry, maintenance, erasures, peer, regions, footprint, imports)
-} | {"catch-up": catch_up}
+} | {"catch-up": catch_up, "outage": outage}
 GROUPS = (
     *INCREMENTAL,
     "scale",
