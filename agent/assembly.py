@@ -165,7 +165,7 @@ def assemble(
         collector.committed,
         certifier.committed,
     ]
-    free_min_bytes = config.agent.disk_free_min_bytes
+    free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
     loops: dict[str, Loop] = {
         "writer": queue.watch,
         "readers": readers.watch,
@@ -183,7 +183,7 @@ def assemble(
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
         "rank_health": ranks.sets.health.run,
-        "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes),
+        "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes, disk_users),
         "flush": readers.flush_when_quiet,
     }
     assembly = Assembly(services, exchange_server, ranges, loops)

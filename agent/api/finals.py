@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from itertools import chain
 from typing import TypeVar
 
@@ -199,7 +201,12 @@ async def _merged(call: Call) -> web.StreamResponse:
     headers = {"ETag": f'"{certificate.hash}"', "Cache-Control": "no-cache"}
     if check_match(call, certificate.hash, certificate.version):
         return web.Response(status=304, headers=headers)
-    encoding = _encoding_of(call, whole, next(each.space for each in shards if each.certificates))
+    space = next(each.space for each in shards if each.certificates)
+    orders = {part.order for part in whole.parts if part and part.members and part.order}
+    shards_conflict = len(orders) > 1 or gained_region(shards, whole)
+    if shards_conflict and call.query["version"] is None:
+        call.services.certifier.report_shard_conflict(space)
+    encoding = _encoding_of(call, whole, space)
     order = RowOrder(encoding)
     if is_export(call):
         return await export_merged(call, whole, order, headers)
@@ -217,7 +224,6 @@ async def _merged(call: Call) -> web.StreamResponse:
         score = stored(row.score)
         row.rank = order.rank(before, score, at)
         before = score, row.rank
-    orders = {part.order for part in whole.parts if part and part.members and part.order}
     pending = [each.pending for each in shards if each.pending is not None]
     if pending:
         pending[0].waits_for = sorted({*chain(*(each.waits_for for each in pending))})
@@ -230,9 +236,7 @@ async def _merged(call: Call) -> web.StreamResponse:
             if version != certificate.version
         ],
         pending=pending[0] if pending else None,
-        conflict=len(orders) > 1
-        or gained_region(shards, whole)
-        or any(part.conflict for part in known),
+        conflict=shards_conflict or any(part.conflict for part in known),
         late=sum(part.late for part in known),
         offset=offset,
         total=certificate.members,
@@ -395,14 +399,14 @@ async def show_late(call: Call) -> LateAnswer:
     check_held(requested, certificate)
     services, board = call.services, requested.board.name
     state = services.queue.state
-    hidden = frozenset(state.bans.hidden(board))
+    hides = partial(state.bans.hides, board=board)
     count, banned = 0, list[BannedEntry]()
-    if hidden:
+    if state.bans.hidden_sum(board):
         count, banned = await read_rows(
             call,
             requested,
             certificate,
-            lambda snapshot: _banned(snapshot, requested.space, certificate, hidden),
+            lambda snapshot: _banned(snapshot, requested.space, certificate, hides),
         )
     late = services.certifier.late_of(requested.space)
     offset, limit = call.query["offset"], call.query["limit"]
@@ -432,12 +436,12 @@ async def show_late(call: Call) -> LateAnswer:
 
 
 def _banned(
-    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, hidden: frozenset[bytes]
+    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, hides: Callable[[bytes], bool]
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
     count, banned, pace = 0, list[BannedEntry](), Pace()
     for number, row in enumerate(rows_of(snapshot, space, certificate.hash), 1):
-        if row.member is not None and row.member in hidden:
+        if row.member is not None and hides(row.member):
             count += 1
             if len(banned) < LATE_SHOWN_MAX:
                 name = row.member.decode(errors="replace")
