@@ -64,7 +64,8 @@ class FullWindow(msgspec.Struct):
     """A window definition with defaults applied. Fields that do not apply are null.
 
     `certify` is present for windows that end, and enables certified final standings. `week_start`
-    and `reset_hour` are present unless they are Monday and midnight.
+    and `reset_hour` are present unless they are Monday and midnight, and `certify_after` if it is
+    set.
     """
 
     name: str
@@ -76,6 +77,7 @@ class FullWindow(msgspec.Struct):
     certify: bool | UnsetType = UNSET
     week_start: Weekday | UnsetType = UNSET
     reset_hour: int | UnsetType = UNSET
+    certify_after: str | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -571,6 +573,7 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         certify,
         spec.week_start or UNSET,
         spec.reset_hour or UNSET,
+        spec.certify_after or UNSET,
     )
 
 

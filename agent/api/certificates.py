@@ -20,15 +20,17 @@ from agent.entry import rfc3339
 from agent.finals.steps import waits
 from agent.replica.state import State
 
-Mode = Literal["unanimous", "override"]
+Mode = Literal["unanimous", "override", "deadline"]
 _NO_OVERRIDE = Override(0, NEVER_MS, (), "", "")
 
 
 class CertificateAnswer(msgspec.Struct):
     """One certified version of a window's final standings.
 
-    mode: `unanimous`, or `override` if an operator started this version.
-    without, reason, by, began_at: an override's excluded agents, reason, token name and time.
+    mode: `unanimous`; `deadline` if a majority certified it after the window's `certify_after`; or
+        `override` if an operator started this version.
+    without: the agents that the deadline or the override excluded.
+    reason, by, began_at: an override's reason, token name and time.
     members: the number of rows.
     agents: the agents required to agree, or their count if the names are too long to store.
     certified_at: when each agent certified or adopted this version.
@@ -69,8 +71,12 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
         CertificateAnswer,
         certificate,
         hash=certificate.hash.hex(),
-        mode="override" if certificate.version else "unanimous",
-        without=override.without,
+        mode="override"
+        if certificate.version
+        else "deadline"
+        if certificate.absent
+        else "unanimous",
+        without=certificate.absent or override.without,
         reason=override.reason,
         by=override.by,
         began_at=time_text(override.at_ms),
@@ -116,7 +122,7 @@ def merged_certificate(
     An agent has certified it once all of its shards have.
     """
     known = [part for part in parts if part is not None]
-    newest = max(known, key=lambda part: (part.version, part.began_at or ""))
+    newest = max(known, key=lambda part: (part.version, part.began_at or "", bool(part.without)))
     names = [part.agents for part in known if isinstance(part.agents, list)]
     everywhere = set.intersection(*(set(part.certified_at) for part in known))
     return msgspec.structs.replace(

@@ -39,6 +39,7 @@ class ShardFinal(msgspec.Struct):
     certified_ms: when the first agent certified it.
     regions: the region of each agent. active: those that were not removed.
     problem: why there is no certificate.
+    is_voted: whether version 0 was proposed as a vote, which even an empty shard may cast.
     is_empty: whether the shard is proven to have no entries in the whole ring.
     """
 
@@ -54,6 +55,7 @@ class ShardFinal(msgspec.Struct):
     pending: PendingFinal | None = None
     problem: Failure | None = None
     is_empty: bool = False
+    is_voted: bool = False
 
     @property
     def version(self) -> int:
@@ -63,6 +65,10 @@ class ShardFinal(msgspec.Struct):
     def lists_shards(self, version: int) -> bool:
         """Whether an override of this version names the version of each shard."""
         return any(number == version and versions for number, versions in self.started)
+
+    def covers_empty_shards(self, version: int) -> bool:
+        """Whether a shard that is empty without the excluded agents certifies this version too."""
+        return self.lists_shards(version) if version else self.is_voted
 
 
 class Whole(NamedTuple):
@@ -111,6 +117,7 @@ async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
         active=state.ring.names(),
         pending=pending_of(state, requested.space, final),
         problem=None if final.certificates else Failure.of(not_certified(services, requested)),
+        is_voted=(first := final.certificate(0)) is not None and first.absent is not None,
     )
 
 
@@ -179,7 +186,7 @@ def _empty_query(parts: Sequence[ShardFinal]) -> EmptyQuery | None:
     for part in parts:
         if part.certificates:
             first = min(part.certificates)
-            without = () if part.lists_shards(first) else part.certificates[first].without
+            without = () if part.covers_empty_shards(first) else part.certificates[first].without
             agents = part.certificates[first].agents
             names = agents if isinstance(agents, list) else ()
             certifiers = tuple((name, part.regions[name]) for name in part.active if name in names)
@@ -234,7 +241,9 @@ def _certificate_at(
 
 def _hash_of(part: ShardFinal, certificate: CertificateAnswer | None) -> str | None:
     """None for a shard without rows, except in certificates that older agents hash otherwise."""
-    if certificate is None or (not certificate.members and part.lists_shards(certificate.version)):
+    if certificate is None or (
+        not certificate.members and part.covers_empty_shards(certificate.version)
+    ):
         return None
     return certificate.hash
 

@@ -337,6 +337,10 @@ def _checked_windows(definition: Definition) -> tuple[WindowSpec, ...]:
                 f"windows[{index}].name: rule {definition.rule!r} does not support sliding windows",
                 hint="use half_life to make old entries decay",
             )
+        if spec.certify_after and definition.rule_type.sketched:
+            raise Malformed(
+                f"windows[{index}].certify_after: rule {definition.rule!r} has no final standings"
+            )
         counted = buckets_of(spec)[0].name if spec.slides else spec.name
         other = zones.setdefault(counted, spec)
         if other.zone != spec.zone:  # two series of one name: ids would mean two things

@@ -42,7 +42,11 @@ def waits_of(final: Final, agents: Iterable[str], closed: Callable[[str], bool])
     certificate = final.in_force
     if certificate is not None and certificate.version >= final.version:
         return Waits(Lack.NOTHING)
-    required = final.required(agents)
+    names = sorted(agents)
+    if votes := final.votes(names):
+        undecided = tuple(name for name in names if name not in votes)
+        return Waits(Lack.FREEZE, undecided) if undecided else Waits(Lack.CERTIFY, tuple(names))
+    required = final.required(names)
     digests = {name: final.said(Kind.DIGEST, name) for name in required}
     most = Counter(digests.values()).most_common(1)[0][0] if digests else None
     frozen = {name: (final.said(Kind.FROZEN, name) or b"")[:DIGEST_BYTES] for name in required}

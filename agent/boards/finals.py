@@ -13,15 +13,19 @@ A frozen agent thaws if an agent that has not frozen publishes another digest; n
 certified without that agent's mark. Live cells are still joined. So a final says that all agents
 held the same standings, whichever region they came from; it is no cut in time.
 
+In version 0 of a window with `certify_after`, the frozen mark is a *vote* instead: it contains the
+proposed certificate, never thaws, and a majority of votes certifies (agent/finals/deadline.py).
+
 An operator's *override* begins another version: without unreachable agents, or with late entries.
 All remaining agents go through the stages again under its number. Certificates of all versions are
 kept, and the older one is in force until these agents have certified the newer one.
 
     d agent              (version, number, digest)                     number: counts up
-    f agent              (version, number, `frozen_body`, or empty: thawed)
+    f agent              (version, number, `frozen_body`, `vote_body`, or empty: thawed)
     o version agent      (1, ms, [without, reason, by]); on a ring with shards, `versions` follows
     Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards;
-                         the score format follows on boards with decimals or columns
+                         the score format follows on boards with decimals or columns, and then the
+                         absent agents if it was voted on
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
                          agents store and forward this mark, and skip it as unreadable
     o 0 !                (1, 0, empty): this shard's cells were deleted without a certificate
@@ -93,6 +97,7 @@ class Certificate(NamedTuple):
     order: what orders the rows, on a ring with shards: those of all shards are merged by it, also
         after the board has changed.
     score_format: how to show the rows' scores, also after the board has changed.
+    absent: the unreachable agents that a deadline excluded. None unless it was proposed as a vote.
     """
 
     version: int
@@ -101,18 +106,17 @@ class Certificate(NamedTuple):
     agents: tuple[str, ...] | int
     order: Order | None = None
     score_format: ScoreFormat = INTEGERS
+    absent: tuple[str, ...] | None = None
 
-    def packed(self) -> bytes:
-        """The body of its cell."""
-        fields: list[object] = [self.hash, self.members, self.agents]
-        if not self.score_format.plain:
-            fields += [self.order, msgspec.to_builtins(self.score_format)]
-        elif self.order:
-            fields.append(self.order)
+    def packed(self, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+        """The body of its cell. Only the names in `absent` can make it exceed `bytes_max`."""
+        score_format = None if self.score_format.plain else msgspec.to_builtins(self.score_format)
+        fields = [self.hash, self.members, self.agents, self.order, score_format, self.absent]
+        while fields[-1] is None:
+            fields.pop()
         data: bytes = msgpack.packb(fields)
-        if len(data) > BODY_BYTES_MAX:
-            assert isinstance(self.agents, tuple)
-            return self._replace(agents=len(self.agents)).packed()
+        if len(data) > bytes_max and isinstance(self.agents, tuple):
+            return self._replace(agents=len(self.agents)).packed(bytes_max)
         return data
 
 
@@ -141,6 +145,17 @@ def frozen_copy(mark: bytes) -> tuple[bytes, ScoreFormat]:
     return mark[-HASH_BYTES:], _format_in(body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
 
 
+def vote_body(digest: bytes, certificate: Certificate) -> bytes:
+    """The body of a frozen mark that votes for a certificate."""
+    proposal = certificate.packed(BODY_BYTES_MAX - DIGEST_BYTES - HASH_BYTES)
+    return digest + proposal + certificate.hash
+
+
+def vote_in(mark: bytes) -> Certificate | None:
+    """The certificate in a `vote_body`; None for any other frozen mark."""
+    return _certificate_in(0, body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
+
+
 def override_body(
     without: Iterable[str], reason: str, by: str, versions: tuple[int, ...] = ()
 ) -> bytes:
@@ -160,6 +175,7 @@ class Final:
     digests, frozen: by agent. overrides, certificates: by (version, agent); of a certificate also
     the time at which its agent has certified it. omissions: (version, omitted agent).
     discarded: whether cells were deleted without a certificate.
+    absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     """
 
     digests: dict[str, Said] = field(default_factory=dict)
@@ -168,6 +184,7 @@ class Final:
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
     omissions: set[tuple[int, str]] = field(default_factory=set)
     discarded: bool = False
+    absent: tuple[str, ...] = ()
 
     def take(self, slot: bytes, value: Value) -> None:
         """Take over one cell; pass over one of another kind or an unreadable one."""
@@ -196,15 +213,8 @@ class Final:
                         version, minor, names, reason, by, _versions_in(more)
                     )
             return
-        match content:
-            case [bytes(hash_), int(members), list() | int() as agents, *more] if (
-                0 <= members < 2**53
-            ):
-                named = agents if isinstance(agents, int) else tuple(map(str, agents))
-                certificate = Certificate(
-                    version, hash_, members, named, _order_in(more), _format_in(*more[1:2])
-                )
-                self.certificates[version, name] = (minor, certificate)
+        if (certificate := _certificate_in(version, content)) is not None:
+            self.certificates[version, name] = (minor, certificate)
 
     @property
     def override(self) -> Override | None:
@@ -242,7 +252,7 @@ class Final:
         return incomplete or sum(version == newest for version, _ in certified) > 1
 
     def omits(self, certificate: Certificate, agent: str) -> bool:
-        """Whether a certificate was made without an agent that no override excluded."""
+        """Whether a certificate was made without an agent that no override or deadline excluded."""
         overrides = [
             each for each in self.overrides.values() if each.version == certificate.version
         ]
@@ -250,8 +260,12 @@ class Final:
             return False  # the override has not been replicated here yet
         if any(agent in override.without for override in overrides):
             return False
+        if agent in (certificate.absent or ()):
+            return False
         if isinstance(certificate.agents, tuple):
             return agent not in certificate.agents
+        if certificate.absent is not None:
+            return False  # not all of the unnamed agents had to vote
         # The names did not fit into the certificate, but each of those agents froze its hash.
         signers = [
             name for name, mark in self.frozen.items() if mark.said.endswith(certificate.hash)
@@ -272,7 +286,15 @@ class Final:
     @property
     def excluded(self) -> tuple[str, ...]:
         """The agents without which the version is made that is being made, or was."""
-        return () if self.override is None else self.override.without
+        if self.override is not None:
+            return self.override.without
+        certificate = self.in_force
+        return self.absent if certificate is None else certificate.absent or ()
+
+    def votes(self, agents: Iterable[str]) -> dict[str, bytes]:
+        """The votes of these agents. An override ends the voting."""
+        marks = {name: self.said(Kind.FROZEN, name) for name in agents}
+        return {name: mark for name, mark in marks.items() if mark and vote_in(mark)}
 
     def required(self, agents: Iterable[str]) -> list[str]:
         """The agents that have to agree, sorted; `agents` are those of the ring."""
@@ -380,6 +402,24 @@ def _frozen(final: Final, mine: bytes, required: list[str], held: Collection[byt
 def order_of(encoding: ScoreEncoding) -> Order:
     """What orders standings with this encoding."""
     return encoding.ties, encoding.low, encoding.b, encoding.epoch_ms, encoding.tick_ms
+
+
+def _certificate_in(version: int, content: object) -> Certificate | None:
+    match content:
+        case [bytes(hash_), int(members), list() | int() as agents, *more] if 0 <= members < 2**53:
+            named = agents if isinstance(agents, int) else tuple(map(str, agents))
+            order, score_format = _order_in(more), _format_in(*more[1:2])
+            return Certificate(
+                version, hash_, members, named, order, score_format, _absent_in(more)
+            )
+    return None
+
+
+def _absent_in(more: list[object]) -> tuple[str, ...] | None:
+    match more:
+        case [_, _, list(absent), *_]:
+            return tuple(map(str, absent))
+    return None
 
 
 def _order_in(more: list[object]) -> Order | None:

@@ -215,11 +215,14 @@ function Final({ board, window, definition }) {
   });
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   const [{ certificate, entries, late, total }, { keys }] = data;
-  const { agents, hash } = certificate;
+  const { agents, hash, mode, without } = certificate;
   const agreed = Array.isArray(agents) ? agents.join(", ") : plural(agents, "agent");
+  const excluded = without.length > 0 ? ` without ${without.join(", ")}` : "";
+  const when = mode === "deadline" ? " after the deadline" : "";
   return html`<article>
     <h2>Final standings of ${plural(total, "player")}</h2>
-    <p>Certified by ${agreed}. These standings are frozen and identical in every region.
+    <p>Certified by ${agreed}${excluded}${when}.
+      These standings are frozen and identical in every region.
       ${late > 0 && ` ${plural(late, "score")} changed after certification.`}</p>
     <${Ranks} entries=${entries} />
     <${Pager} page=${data[0]} trail=${trail} setTrail=${setTrail} />

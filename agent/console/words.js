@@ -65,11 +65,13 @@ export const TIES = {
   member: "ties are ordered by name",
 };
 
-export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf }) {
+export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf, windows = [] }) {
   let best = order === "low" ? "lower is better" : "higher is better";
   if (columns) best = `ranks follow ${columns.map(({ name }) => name).join(", then ")}`;
   let counts = RULES[rule];
   if (bestOf) counts = counts.replace("all entries", `the best ${plural(bestOf, "result")}`);
   if (rule === "mean" && decimals === undefined) counts += ", in thousandths";
-  return `This board ${counts}; ${best}, and ${TIES[ties]}.`;
+  const deadlines = windows.filter((window) => window.certify_after).map(({ name, certify_after: after }) =>
+    ` If agents are unreachable, a majority certifies each ${name} ${after} after it closes.`);
+  return `This board ${counts}; ${best}, and ${TIES[ties]}.${deadlines.join("")}`;
 }

@@ -15,7 +15,7 @@ import asyncio
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -29,6 +29,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.errors import TallyringError
 from agent.finals.copies import Copies, Fetch
+from agent.finals.deadline import absent_agents, overdue_series, with_deadline
 from agent.finals.standings import NOTHING_LATE, LateList
 from agent.finals.steps import (
     Action,
@@ -100,6 +101,20 @@ class FinalsStatus:
     trouble: str
 
 
+@dataclass(frozen=True, slots=True)
+class Deadlines:
+    """What certification by deadline needs from the rest of the agent.
+
+    confirmed_ms: the boards' time; None while it is not confirmed.
+    unreachable: the names of the peers that are unreachable now.
+    windows_elsewhere: for some series, the windows that only other shards may have entries for.
+    """
+
+    confirmed_ms: Callable[[], int | None]
+    unreachable: Callable[[], Collection[str]]
+    windows_elsewhere: Callable[[Collection[bytes]], Awaitable[set[bytes]]]
+
+
 class Certifier:
     """Certifies finals until it is cancelled.
 
@@ -112,6 +127,7 @@ class Certifier:
         awaited_seeds: returns the seeds that may be unknown agents. Only an override is certified
             while there are any.
         has_shards: whether the ring has other shards.
+        deadlines: without it, no agent is ever excluded by a deadline.
     """
 
     def __init__(
@@ -124,6 +140,7 @@ class Certifier:
         *,
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
         has_shards: bool = False,
+        deadlines: Deadlines | None = None,
     ) -> None:
         self._queue = queue
         self._readers = readers
@@ -131,6 +148,11 @@ class Certifier:
         self._awaited_seeds = awaited_seeds
         self._interval_s = interval_s
         self._has_shards = has_shards
+        self._deadlines = deadlines
+        self._elsewhere: set[bytes] = set()  # overdue windows of other shards, already attended
+        self._shards_loop = BackgroundLoop(
+            "certifying_empty_shard", self._find_elsewhere, retry_s=interval_s
+        )
         self._copies = Copies(queue, readers, fetch)
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -221,6 +243,8 @@ class Certifier:
         async with asyncio.TaskGroup() as loops:
             loops.create_task(self._readers.watch())
             loops.create_task(self._loop.run())
+            if self._has_shards:
+                loops.create_task(self._shards_loop.run())
 
     async def _turn(self) -> float:
         try:
@@ -294,6 +318,28 @@ class Certifier:
         # Windows whose cells were collected meanwhile are among the pending ones alone.
         self._attend |= (closed - self._done) | self._pending.keys()
 
+    async def _find_elsewhere(self) -> float:
+        """Find the overdue windows of other shards: without cells here, they get an empty list.
+
+        This has its own loop, so that a shard that does not respond delays no other window.
+        """
+        now_ms, unreachable = self._outage()
+        series = overdue_series(self._queue.state, now_ms, unreachable)
+        if series and self._deadlines is not None and not self._awaited_seeds():
+            spaces = await self._deadlines.windows_elsewhere(series)
+            state, (now_ms, unreachable) = self._queue.state, self._outage()
+            overdue = {each for each in spaces if absent_agents(each, state, now_ms, unreachable)}
+            for space in overdue - self._elsewhere:
+                self._look_again(space)
+            self._elsewhere = overdue
+        return self._interval_s
+
+    def _outage(self) -> tuple[int | None, Collection[str]]:
+        """The confirmed time and the unreachable agents."""
+        if self._deadlines is None:
+            return None, ()
+        return self._deadlines.confirmed_ms(), self._deadlines.unreachable()
+
     # --- steps ------------------------------------------------------------------------------
 
     async def _advance(self, spaces: Sequence[bytes]) -> None:
@@ -324,6 +370,8 @@ class Certifier:
         window = self._pending.setdefault(space, PendingWindow())
         self._check_conflict(space, final)
         seeds = self._awaited_seeds() if final.override is None else ()
+        now_ms, unreachable = self._outage()
+        final = with_deadline(final, space, state, now_ms, unreachable)
         action = next_action(
             space,
             window,
@@ -332,6 +380,7 @@ class Certifier:
             state,
             promises=self._promises() and not seeds,
             has_shards=self._has_shards,
+            unreachable=unreachable,
         )
         window.fetching = isinstance(action, FetchRows)
         match action:

@@ -27,12 +27,12 @@ SIGNED_PREFIX = b"tallyring final export 1\n"
 
 
 class CertificateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How it was certified: `unanimous`, or after an operator's `override`, without whom and why.
+    """How it was certified: `unanimous`, by `deadline` or by `override`, without whom and why.
 
     agents: which ones agreed; how many where their names are too long to be kept.
     """
 
-    mode: Literal["unanimous", "override"]
+    mode: Literal["unanimous", "override", "deadline"]
     agents: list[str] | int
     without: list[str]
     reason: str

@@ -13,6 +13,7 @@ from agent.boards.finals import HASH_BYTES
 from agent.errors import ExchangeRefused
 from agent.gossip.client import Client, call_peer
 from agent.gossip.frame import Call, Kind, array, integer, octets, pack, pack_sender
+from agent.gossip.peer_connection import SUSPECT_S
 from agent.gossip.peers import Peers
 from agent.limits import SPACE_BYTES_MAX
 from agent.store.finals import chunk_of
@@ -35,10 +36,23 @@ class FinalCalls:
         self._readers = readers
         self._last = ""  # who had the last chunk: it has the next one, too
 
+    def unreachable(self) -> list[str]:
+        """The peers with no recent exchange, whose writes do not arrive through others either."""
+        peers = self._peers
+        stale_ms = peers.now_ms() - SUSPECT_S * 1_000
+        return [
+            agent.name
+            for agent in peers.others()
+            if (link := peers.link_of(agent.name)) is not None
+            and link.state != "ok"
+            and peers.state.times.get(agent.name, 0) < stale_ms
+        ]
+
     async def fetch(self, space: bytes, hash_: bytes, number: int) -> bytes | None:
         """Fetch a chunk of a final from any peer, unchecked; None where none has it now."""
         names = [agent.name for agent in self._peers.others()]
-        for name in sorted(names, key=lambda name: name != self._last):
+        unreachable = self.unreachable()
+        for name in sorted(names, key=lambda name: (name in unreachable, name != self._last)):
             link = self._peers.link_of(name)
             if link is None or not link.log:
                 continue

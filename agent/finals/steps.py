@@ -6,7 +6,7 @@ certifier carries its answer out over readers and the commit queue, the simulato
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -26,9 +26,13 @@ from agent.boards.finals import (
     frozen_copy,
     next_step,
     order_of,
+    vote_body,
+    vote_in,
 )
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
+from agent.finals.deadline import deadline_ms, elected, vote_to_join
+from agent.limits import BODY_BYTES_MAX
 from agent.replica.final_marks import SayFinal
 from agent.replica.state import State
 
@@ -189,6 +193,7 @@ def next_action(
     *,
     promises: bool = True,
     has_shards: bool = False,
+    unreachable: Collection[str] = (),
 ) -> Action:
     """What an agent does next about a window's final.
 
@@ -197,6 +202,7 @@ def next_action(
         held: hash -> how many rows, of the complete copies that are here.
         promises: whether this agent may say anything now: its clock is right.
         has_shards: whether the ring has others: then a certificate says what orders the rows.
+        unreachable: the agents whose copies cannot be fetched now.
     """
     final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
@@ -210,6 +216,37 @@ def next_action(
             return SumStandings(placed)
         else:
             digest, state = _digest_to_say(placed, final, state, key, pending)
+    is_voting = _is_voting(space, final, state)
+    if is_voting and not (promises and state.caught_up):
+        return Wait()
+    if is_voting and (action := _follow_votes(space, final, held, state, unreachable)) is not None:
+        return action
+    if is_voting and final.said(Kind.FROZEN, state.agent):
+        return _vote_for_frozen(space, pending, final, held, state, digest, has_shards)
+    action = _agreement_step(space, pending, final, held, state, digest, promises, has_shards)
+    if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
+        assert digest is not None
+        order = pending.orders[digest] if has_shards else None
+        proposal = _certificate(action.mark.said, final, state, held, order)
+        vote = vote_body(digest, proposal._replace(absent=final.absent))
+        if len(vote) > BODY_BYTES_MAX:  # too many absent agents to name
+            return Wait()
+        return Say(Step.FREEZE, replace(action.mark, said=vote))
+    return action
+
+
+def _agreement_step(
+    space: bytes,
+    pending: PendingWindow,
+    final: Final,
+    held: Mapping[bytes, int],
+    state: State,
+    digest: bytes | None,
+    promises: bool,
+    has_shards: bool,
+) -> Action:
+    """The action for `next_step`, by which all required agents agree on one copy."""
+    placed, key = state.catalog.placed(space), state.erased.key
     hashes = {of: copy.hash for of, copy in pending.copied.items()}
     step = next_step(final, state.agent, state.ring.names(), digest, hashes, held)
     match step:
@@ -233,15 +270,64 @@ def next_action(
             assert final.in_force is not None
             return _say_certificate(step, space, final.in_force)
         case Step.CERTIFY:
-            return (
-                _certify_in_shard(space, pending, final, held, state, digest)
-                if has_shards
-                else _say_certificate(step, space, _certificate(final, state, held, None))
-            )
+            return _certify(space, pending, final, held, state, digest, has_shards)
         case Step.SAY | Step.FREEZE:
             assert digest is not None
             pending.bans = state.bans
             return Say(step, mark_of_digest(step, space, final, state, digest, pending))
+
+
+def _is_voting(space: bytes, final: Final, state: State) -> bool:
+    """Whether votes decide the final. Once one is cast, that no longer depends on the option."""
+    if final.version or final.certificates:
+        return False
+    return deadline_ms(space, state) is not None or bool(final.votes(state.ring.names()))
+
+
+def _follow_votes(
+    space: bytes,
+    final: Final,
+    held: Mapping[bytes, int],
+    state: State,
+    unreachable: Collection[str],
+) -> Action | None:
+    """What the votes cast so far require; None if this agent may propose its own copy."""
+    agents = state.ring.names()
+    votes = final.votes(agents)
+    if (winner := elected(votes, len(agents))) is not None:
+        if winner.hash not in held:
+            return FetchRows(winner)
+        return _say_certificate(Step.CERTIFY, space, winner)
+    mine = final.said(Kind.FROZEN, state.agent)
+    if mine and frozen_copy(mine)[0] not in held and [*votes.values()].count(mine) < 2:
+        # A restore has lost the rows, and no other agent has voted for them.
+        return Say(Step.THAW, SayFinal(space, Kind.FROZEN, 0, b""))
+    if state.agent in votes or not gets_final(space, state):
+        return Wait()
+    vote = vote_to_join(votes, frozen_copy(mine)[0] if mine else None, held, unreachable)
+    if vote is None or (proposal := vote_in(vote)) is None:
+        return None
+    if proposal.hash not in held:
+        return FetchRows(proposal)
+    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote))
+
+
+def _vote_for_frozen(
+    space: bytes,
+    pending: PendingWindow,
+    final: Final,
+    held: Mapping[bytes, int],
+    state: State,
+    digest: bytes | None,
+    has_shards: bool,
+) -> Action:
+    """Vote for a copy frozen before `certify_after` was set: a peer may have certified it."""
+    mine = final.said(Kind.FROZEN, state.agent) or b""
+    frozen, order = mine[:DIGEST_BYTES], None
+    if has_shards and (order := _frozen_order(space, pending, state, frozen, digest)) is None:
+        return Wait()
+    proposal = _certificate(mine, replace(final, absent=()), state, held, order)
+    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote_body(frozen, proposal)))
 
 
 def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
@@ -249,27 +335,36 @@ def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
     return Say(step, mark, certificate)
 
 
-def _certify_in_shard(
+def _certify(
     space: bytes,
     pending: PendingWindow,
     final: Final,
     held: Mapping[bytes, int],
     state: State,
     digest: bytes | None,
+    has_shards: bool,
 ) -> Action:
-    """Certify with the order that was frozen, which may no longer be the board's.
+    """Certify the copy that all agents have frozen."""
+    mine = final.said(Kind.FROZEN, state.agent) or b""
+    frozen, order = mine[:DIGEST_BYTES], None
+    if has_shards and (order := _frozen_order(space, pending, state, frozen, digest)) is None:
+        if digest is None:
+            return Wait()
+        return Say(Step.THAW, SayFinal(space, Kind.FROZEN, final.version, b""))
+    return _say_certificate(Step.CERTIFY, space, _certificate(mine, final, state, held, order))
+
+
+def _frozen_order(
+    space: bytes, pending: PendingWindow, state: State, frozen: bytes, digest: bytes | None
+) -> Order | None:
+    """The order that was frozen, which may no longer be the board's; None if it is unknown.
 
     After a restart, only an unchanged digest shows that the order is the same.
     """
-    frozen = (final.said(Kind.FROZEN, state.agent) or b"")[:DIGEST_BYTES]
-    order, placed = pending.orders.get(frozen), state.catalog.placed(space)
-    if order is None:
-        if placed is None or digest is None:
-            return Wait()
-        if digest != frozen:
-            return Say(Step.THAW, SayFinal(space, Kind.FROZEN, final.version, b""))
-        order = order_of(placed.encoding)
-    return _say_certificate(Step.CERTIFY, space, _certificate(final, state, held, order))
+    placed = state.catalog.placed(space)
+    if frozen in pending.orders:
+        return pending.orders[frozen]
+    return order_of(placed.encoding) if placed is not None and digest == frozen else None
 
 
 def _digest_to_say(
@@ -304,14 +399,13 @@ def mark_of_digest(
 
 
 def _certificate(
+    frozen: bytes,
     final: Final,
     state: State,
     held: Mapping[bytes, int],
     order: Order | None,
 ) -> Certificate:
-    mine = final.said(Kind.FROZEN, state.agent)
-    assert mine is not None
-    hash_, score_format = frozen_copy(mine)
+    hash_, score_format = frozen_copy(frozen)
     required = tuple(final.required(state.ring.names()))
     return Certificate(final.version, hash_, held[hash_], required, order, score_format)
 

@@ -18,6 +18,7 @@ DISCOUNTS = "discounts"  # discounts that overlap corrections and duplicates sub
 IMPORTED_DATA = "imported_data"  # an imported score carries `data`
 LARGE_MODERATION = "large_moderation"  # over 200,000 erasures or active bans
 SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
+DEADLINES = "deadlines"  # `certify_after`, and frozen marks that are votes
 
 FEATURES = frozenset(
     {
@@ -32,5 +33,6 @@ FEATURES = frozenset(
         IMPORTED_DATA,
         LARGE_MODERATION,
         SHARD_FINALS,
+        DEADLINES,
     }
 )

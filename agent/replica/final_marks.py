@@ -16,6 +16,7 @@ from agent.boards.finals import (
     override_body,
     said_key,
     versioned_key,
+    vote_in,
 )
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
@@ -67,6 +68,9 @@ class SayFinal(Operation):
         if current is not None:
             if current[0] > self.version or current[::2] == (self.version, self.said):
                 return False
+            is_vote = self.kind == Kind.FROZEN and vote_in(current[2]) is not None
+            if is_vote and current[0] == self.version and self.said:
+                return False  # an agent votes once
             number = current[1] + 1 if current[0] == self.version else 1
         batch.write(key, (self.version, number, self.said))
         return True

@@ -177,6 +177,7 @@ class Window(TypedDict, total=False):
     start: str | None
     end: str | None
     certify: bool
+    certify_after: str | None
     reset_hour: int
     week_start: Literal[
         "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"

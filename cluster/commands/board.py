@@ -76,8 +76,9 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 "--window",
                 "windows",
                 multiple=True,
-                help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d' or"
-                " 'week,week_start=sunday,reset_hour=4'; can be repeated.",
+                help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d',"
+                " 'day,certify_after=6h' or 'week,week_start=sunday,reset_hour=4';"
+                " can be repeated.",
             ),
             click.option("--ties", type=click.Choice(TIES), help="Tie-breaking policy."),
             click.option("--grow-only", is_flag=True, help="For 'sum': reject negative amounts."),
@@ -141,6 +142,8 @@ def _window(text: str) -> dict[str, Any]:
             )
         word = value.strip()
         window[field.strip()] = _TRUTH.get(word, word)
+        if field.strip() == "certify_after" and word == "never":
+            window["certify_after"] = None
         if field.strip() == "reset_hour" and word.isdecimal():
             window["reset_hour"] = int(word)
     start, end = window.get("start"), window.get("end")

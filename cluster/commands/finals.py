@@ -11,6 +11,7 @@ import click
 
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.certify_all import certify_all
 from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
     CommandError,
@@ -262,6 +263,8 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
         )
         why = f": {safe(signed['reason'])}" if signed["reason"] else ""
         lines.append(f"started at {signed['began_at']} by {safe(signed['by'])}{without}{why}")
+    if signed["mode"] == "deadline":
+        lines.append(f"certified by a majority without {', '.join(map(safe, signed['without']))}")
     lines += [_other(signed["version"], certificate) for certificate in answer["history"]]
     pending = answer["pending"]
     if pending is not None:
@@ -325,8 +328,11 @@ def _score(score: Any) -> str:
 
 
 @click.command(epilog="Example: tallyring certify trophies day:2026-11-30 --without us --dry-run")
-@click.argument("board")
-@click.argument("window")
+@click.argument("board", required=False)
+@click.argument("window", required=False)
+@click.option(
+    "--all", "every", is_flag=True, help="Override every pending window, of BOARD or of all boards."
+)
 @click.option("--without", multiple=True, help="Region or agent to exclude; can be repeated.")
 @click.option("--reason", default="", help="Reason to record (up to 500 characters).")
 @click.option("--revise", is_flag=True, help="Certify a new version that includes late changes.")
@@ -334,8 +340,9 @@ def _score(score: Any) -> str:
 @api_options
 def certify(
     api: Api,
-    board: str,
-    window: str,
+    board: str | None,
+    window: str | None,
+    every: bool,
     without: tuple[str, ...],
     reason: str,
     revise: bool,
@@ -345,8 +352,17 @@ def certify(
 
     Windows are certified automatically when all agents agree. This command starts a version that
     requires only the remaining agents. With --dry-run, exits with 1 if the request would be
-    rejected.
+    rejected. With --all, reports each window and exits with 1 if any of them failed.
     """
+    if every:
+        if window is not None or revise:
+            raise click.UsageError("--all cannot be combined with WINDOW or --revise")
+        if not without:
+            raise click.UsageError("--all requires --without")
+        certify_all(api, board, without, reason, dry_run=dry_run)
+        return
+    if board is None or window is None:
+        raise click.UsageError("specify BOARD and WINDOW, or --all")
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
     body = {"without": list(without), "reason": reason, "revise": revise}
     answer = api.send("POST", path, body, {"dry_run": "true"} if dry_run else {})

@@ -66,6 +66,7 @@ class Series:
     shape_parts: what the numbers in a window depend on: ("", start_ms, end_ms) for a season, and
         (zone, first weekday with Monday as 0, reset hour) for a calendar.
     certify: whether it gets a certified final.
+    certify_after_ms: how long after it closed a majority may certify it; None for never.
     endless: whether its only window never closes: it takes entries of all times.
 
     Equal by value. Shared by threads: all it changes is the memory of the last windows found.
@@ -77,6 +78,7 @@ class Series:
     span_ms: int
     shape_parts: tuple[str, int, int]
     certify: bool = True
+    certify_after_ms: int | None = None
     _last: Window = field(default=_NO_WINDOW, init=False, repr=False, compare=False)
     _other: Window = field(default=_NO_WINDOW, init=False, repr=False, compare=False)
     endless: ClassVar[bool] = False

@@ -36,6 +36,7 @@ _WHOLE_MS = re.compile(r"[^.]*(\.[0-9]{1,3}0*)?[^.0-9][^.]*")
 # Frozen, as are those of `keep`: definitions are stored without what equals a default.
 _GRACE_MS, _GRACE_MS_MAX = 600_000, 7 * DAY_MS
 _KEEP_MS_MIN, _KEEP_MS_MAX = 1_000, 3_660 * DAY_MS
+_CERTIFY_AFTER_MS_MAX = 366 * DAY_MS
 _KEEP_MS = {"hour": 2, "day": 8, "week": 35, "month": 400, "year": 400, "season": 400}
 _KEEP_MS = {kind: days * DAY_MS for kind, days in _KEEP_MS.items()}
 
@@ -57,6 +58,8 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     certify: whether it gets certified final standings; not for `all` and sliding windows.
     week_start: the first day of a `week`; Monday by default.
     reset_hour: the local hour at which a day, week, month or year starts; midnight by default.
+    certify_after: how long after it closes a majority of agents certifies it without the
+        unreachable ones; by default, certification waits for every agent.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -68,6 +71,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     certify: bool = True
     week_start: Weekday | None = None
     reset_hour: Annotated[Whole, msgspec.Meta(ge=0, le=23)] | None = None
+    certify_after: Duration | None = None
 
     @property
     def slides(self) -> bool:
@@ -151,7 +155,24 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         end,
         spec.certify,
         *_calendar_options(spec, kind, field),
+        _certify_after(spec, f"{field}.certify_after"),
     )
+
+
+def _certify_after(spec: WindowSpec, field: str) -> str | None:
+    if spec.certify_after is None:
+        return None
+    if spec.endless or spec.slides:
+        raise Malformed(f"{field}: not allowed for {spec.name!r}", hint="it never closes")
+    if not spec.certify:
+        raise Malformed(f"{field}: not allowed when `certify` is false")
+    ms = parse_duration(spec.certify_after, field)
+    if ms > _CERTIFY_AFTER_MS_MAX:
+        raise Malformed(
+            f"{field}: {spec.certify_after} is outside 0s..{duration_text(_CERTIFY_AFTER_MS_MAX)}",
+            hint="omit it to wait for every agent",
+        )
+    return duration_text(ms)
 
 
 def _calendar_options(spec: WindowSpec, kind: str, field: str) -> tuple[Weekday | None, int | None]:
@@ -239,12 +260,15 @@ def series_of(spec: WindowSpec) -> Series:
         return ENDLESS
     grace_ms = parse_duration(spec.grace, "grace") if spec.grace else _GRACE_MS
     keep_ms = _keep_ms(spec)
+    after_ms = parse_duration(spec.certify_after, "certify_after") if spec.certify_after else None
     if spec.name in SPAN_MS:
         parts = (spec.zone, WEEKDAYS.index(spec.week_start or "monday"), int(spec.reset_hour or 0))
-        return Calendar(spec.name, grace_ms, keep_ms, SPAN_MS[spec.name], parts, spec.certify)
+        return Calendar(
+            spec.name, grace_ms, keep_ms, SPAN_MS[spec.name], parts, spec.certify, after_ms
+        )
     start_ms, end_ms = _time(spec.start, "start"), _time(spec.end, "end")
     bounds = ("", start_ms, end_ms)
-    return Season(spec.name, grace_ms, keep_ms, end_ms - start_ms, bounds, spec.certify)
+    return Season(spec.name, grace_ms, keep_ms, end_ms - start_ms, bounds, spec.certify, after_ms)
 
 
 def _keep_ms(spec: WindowSpec) -> int:

@@ -1,0 +1,100 @@
+"""Certification by deadline: whom to leave out, and which vote wins. Pure.
+
+After `certify_after`, an agent that reaches a strict majority leaves the others out of its digest.
+Agents with equal digests propose their copy by voting for it. Each agent votes once, for its own
+copy or for one that it has fetched, and a majority of equal votes certifies. Two majorities share
+an agent, so version 0 has one content, whether or not it turns out to be unanimous.
+
+The concurrent outcomes are listed in docs/guides/final-standings.md.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from agent.boards.finals import HASH_BYTES, Certificate, Final, vote_in
+from agent.replica.state import State
+
+
+def is_majority(count: int, agents: int) -> bool:
+    """Whether `count` is more than half of `agents`."""
+    return 2 * count > agents
+
+
+def deadline_ms(space: bytes, state: State) -> int | None:
+    """When a majority may certify a window; None without `certify_after`."""
+    placed = state.catalog.placed(space)
+    if placed is None or (after_ms := placed.counted.series.certify_after_ms) is None:
+        return None
+    return placed.closes_ms + after_ms
+
+
+def absent_agents(
+    space: bytes, state: State, now_ms: int | None, unreachable: Collection[str]
+) -> tuple[str, ...]:
+    """The agents to leave out of a window now; `now_ms` is None if the time is not confirmed."""
+    due_ms = deadline_ms(space, state)
+    if due_ms is None or now_ms is None or now_ms < due_ms:
+        return ()
+    return _minority(state, unreachable)
+
+
+def with_deadline(
+    final: Final, space: bytes, state: State, now_ms: int | None, unreachable: Collection[str]
+) -> Final:
+    """The final as this agent pursues it now. An operator's override takes precedence."""
+    absent = () if final.version else absent_agents(space, state, now_ms, unreachable)
+    return replace(final, absent=absent) if absent else final
+
+
+def overdue_series(state: State, now_ms: int | None, unreachable: Collection[str]) -> set[bytes]:
+    """The series in which `absent_agents` may leave someone out."""
+    if now_ms is None or not _minority(state, unreachable):
+        return set()
+    return {
+        counted.marks
+        for board in state.catalog
+        for counted in board.counted
+        if counted.series.certify_after_ms is not None
+    }
+
+
+def _minority(state: State, unreachable: Collection[str]) -> tuple[str, ...]:
+    """The unreachable agents, if the others are a majority."""
+    agents = state.ring.names()
+    absent = tuple(sorted(name for name in agents if name in unreachable))
+    return absent if is_majority(len(agents) - len(absent), len(agents)) else ()
+
+
+def elected(votes: Mapping[str, bytes], agents: int) -> Certificate | None:
+    """The certificate with a majority or, once all agents have voted, with the most votes."""
+    ranked = _ranked(votes)
+    if ranked and (is_majority(ranked[0][0], agents) or len(votes) == agents):
+        return vote_in(ranked[0][1])
+    return None
+
+
+def vote_to_join(
+    votes: Mapping[str, bytes],
+    frozen_hash: bytes | None,
+    held: Collection[bytes],
+    unreachable: Collection[str],
+) -> bytes | None:
+    """The leading vote among those whose rows are here or can be fetched.
+
+    Args:
+        frozen_hash: of the copy that this agent has frozen, if any; it votes for no other.
+    """
+    available = {vote for name, vote in votes.items() if name not in unreachable}
+    for _, vote in _ranked(votes):
+        hash_ = vote[-HASH_BYTES:]
+        if frozen_hash in (None, hash_) and (vote in available or hash_ in held):
+            return vote
+    return None
+
+
+def _ranked(votes: Mapping[str, bytes]) -> list[tuple[int, bytes]]:
+    """(count, vote), most votes first; every agent breaks ties the same way."""
+    return sorted(((count, vote) for vote, count in Counter(votes.values()).items()), reverse=True)
