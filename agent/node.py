@@ -32,7 +32,7 @@ from agent.api.services import Services
 from agent.config import Config
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, Indefinite, Refused, StoreError, Unavailable, first_error
-from agent.finals.certifier import Certifier
+from agent.finals.certifier import Certifier, Deadlines
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
@@ -50,6 +50,7 @@ from agent.ranks.reads import Ranks
 from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import MergedRanks
 from agent.region.shard_client import Shards
+from agent.region.shard_windows import windows_elsewhere
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
@@ -226,10 +227,10 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
         gossip = Gossip(peers, client, limits, SystemRandom())
         ranges, cell_scrubber, auditor = build_repair(stack, peers, client, rank_store, projector)
         collector = build_collector(stack, peers, clock, projector)
-        certifier, finals = build_certifier(stack, peers, client, clock)
+        shards, ranks = build_ranks(stack, peers, rank_store, projector, local_shards)
+        certifier, finals = build_certifier(stack, peers, client, clock, shards)
         redis_scrubber = build_redis_scrubber(stack, peers, rank_store, projector)
         exchange_server, snapshots = build_exchange_server(peers, limits, ranges, finals)
-        shards, ranks = build_ranks(stack, peers, rank_store, projector, local_shards)
         services = Services(
             config=config,
             queue=queue,
@@ -514,7 +515,7 @@ def build_collector(
 
 
 def build_certifier(
-    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None
+    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None, shards: Shards
 ) -> tuple[Certifier, FinalCalls]:
     """The certifier of finals, and the calls by which it fetches them from peers."""
     calls = FinalCalls(peers, client, peers.readers)
@@ -527,6 +528,9 @@ def build_certifier(
         interval_s=peers.config.keeping.interval_s,
         awaited_seeds=peers.awaited_seeds,
         has_shards=peers.config.ring.shards > 1,
+        deadlines=Deadlines(
+            confirmed_ms, calls.unreachable, partial(windows_elsewhere, shards, peers.queue)
+        ),
     )
     return certifier, calls
 
