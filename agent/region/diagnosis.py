@@ -43,7 +43,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
     ]
     problems += [
         Problem(
-            f"{each['name']} was never reached",
+            f"{each['name']} was never reached{disk}",
             f"check that it is running and that {ring['agent']} can reach {each['url']}"
             f"{_last_error(ring, each['name'])}",
         )

@@ -157,6 +157,8 @@ def test_ages_are_in_seconds_from_5_s_on() -> None:
         ({"us": {"state": "down"}}, "3 agents; us is down", True),
         ({"us": {"last_exchange": None}}, "us has not been reached yet", False),
         ({"us": {"last_exchange": None, "state": "suspect"}}, "us was never reached", True),
+        ({"us": {"state": "down"}, "disk_full_in_s": 360_000}, "full in about 100 h", True),
+        ({"us": {"last_exchange": None, "state": "down"}, "disk_full_in_s": 600}, "10 min", True),
         ({"alarms": ["x"]}, "3 agents; x", True),
         ({"alarms": ["x", "y"], "us": {"state": "down"}}, "us is down (2 more below)", True),
         ({"ranks": {"state": "rebuilding"}}, "ranks are being rebuilt, 2 of 9", True),
