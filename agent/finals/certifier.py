@@ -306,7 +306,11 @@ class Certifier:
         """Find the windows to look at: all that are closed, and all with a certificate."""
         began = time.monotonic()
         self._all, self._look_at = False, began + self._interval_s
-        closed = await self._readers.read(lambda snapshot: closed_windows(snapshot.spaces(), state))
+        closed = await self._readers.read(
+            lambda snapshot: closed_windows(
+                (group[0] for group in state.marks.grouped(snapshot.spaces())), state
+            )
+        )
         self._rested_at = time.monotonic() + FIND_REST_TIMES * (time.monotonic() - began)
         self._done &= closed
         if not self._certificates_read:
