@@ -26,6 +26,7 @@ SCAN_CELLS_MAX = 2_000  # read at a time, while the ones before are written
 SCAN_CHUNKS = 6  # in one slice: about 100 ms between two reads of the log
 COUNT_WINDOWS_MAX = 1_000  # in one slice, within COUNT_S
 COUNT_S = 0.05
+FILL_WINDOWS_MAX = 32  # small ones in one slice, so that each does not wait for a read of the log
 FILL_MEMBERS_MAX = 1_000  # of one script call: stalls Redis for 2 to 3 ms
 
 
@@ -64,10 +65,17 @@ class Backfill:
                 return False
             await self._swap([each for each in rebuild_queue.fillings() if each.ready])
             return True
-        try:
-            await self._go_on(filling)
-        except OutOfMemoryError:
-            await self._leave_out(filling)
+        members = 0
+        for left in range(FILL_WINDOWS_MAX, 0, -1):
+            try:
+                await self._go_on(filling)
+            except OutOfMemoryError:
+                await self._leave_out(filling)
+                break
+            members += filling.members
+            is_full = left == 1 or members >= FILL_MEMBERS_MAX or not filling.ready
+            if is_full or (filling := rebuild_queue.next_filling()) is None:
+                break
         return True
 
     async def _go_on(self, filling: Filling) -> None:
