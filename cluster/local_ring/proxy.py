@@ -218,6 +218,8 @@ class _Lane:
             while rest:
                 size, is_last = await self._link.admit(self._direction, len(rest))
                 self._writing = size
+                if self._sink.is_closing():  # uvloop's write would raise RuntimeError
+                    raise ConnectionResetError
                 self._sink.write(rest[:size])
                 await self._sink.drain()
                 self._forwarded(size)
