@@ -1,8 +1,13 @@
 """Direct readers without an agent: lost keys, concurrent writes, Sentinel and Cluster."""
 
 import asyncio
+import json
+import os
+import ssl
+import sys
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import UTC, datetime
 
 import pytest
 import pytest_asyncio
@@ -10,21 +15,33 @@ from tallyring import AsyncClient, RankStoreDown, Rebuilding, TallyringError, To
 from tallyring.redis import AsyncReader, layout
 
 from agent.ranks import keys
+from agent.ranks.url_options import check_url
 from agent.region.abbreviation import rounded
+from cluster.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import cluster, sentinels, start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.barrier import settled
 from tests.integration.rank_servers_rig import fail, move_slot
 from tests.integration.test_ties_readers import TRY_LATER, go, javascript, python_here, run
+from tests.integration.test_tls import write_pair
+from tests.unit import documents
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 MEMBERS = 2_000
 FIRST, SECOND = keys.Keys(0), keys.Keys(1)
-ACL = "~lb:* ~ct:* ~tr:* +eval +evalsha +get +hmget +hgetall +zcard +zcount +zscore"
-ACL += " +zrange +zrevrange +zrank +zrevrank"
+ACL = documents.fences(documents.page("docs/guides/direct-reads.md"))[-1].body.split()
+LOGIN = "//ranks:PASSWORD@"
+# Every option outside TLS that an agent accepts, except those that select a server or user.
+OPTIONS = (
+    "timeout=5&max_connections=1&socket_timeout=9&socket_connect_timeout=9&socket_keepalive=yes"
+    "&socket_read_size=4096&health_check_interval=1&retry_on_timeout=yes&protocol=3&client_name=a"
+    "&lib_name=b&lib_version=1&encoding=utf8&encoding_errors=strict&legacy_responses=true"
+)
+# .ci/run provides an interpreter with the oldest redis-py that the client allows.
+PYTHONS = [sys.executable, *filter(None, [os.environ.get("OLDEST_REDIS_PYTHON")])]
 
 
 async def fill(url):
@@ -44,16 +61,42 @@ async def fill(url):
 async def server(tmp_path_factory):
     async with AsyncExitStack() as stack:
         server = await start_server(stack, tmp_path_factory.mktemp("reader") / "redis")
+        await server.ask(*ACL)
         await fill(server.url)
         yield server
 
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def reader(server):
-    await server.ask("ACL", "SETUSER", "game", "on", ">pw", *ACL.split())
-    async with AsyncReader(server.url.replace("//", "//game:pw@")) as reader:
+    async with AsyncReader(server.url.replace("//", LOGIN)) as reader:
         assert (await reader.rank("cup", "m1928")).rank == 1928
         yield reader
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def read():
+    """Reads a rank and a counter at a URL that an agent accepts; one result per interpreter."""
+    processes = [
+        await asyncio.create_subprocess_exec(
+            python,
+            documents.ROOT / "tests/integration/reader_process.py",
+            env=os.environ | {"PYTHONPATH": str(documents.ROOT / "client")},
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+        )
+        for python in PYTHONS
+    ]
+
+    async def read(url):
+        check_url(url)
+        for process in processes:
+            process.stdin.write(f"{url}\n".encode())
+        return [json.loads(await process.stdout.readline()) for process in processes]
+
+    yield read
+    for process in processes:
+        process.stdin.close()
+    assert [await process.wait() for process in processes] == [0] * len(PYTHONS)
 
 
 @asynccontextmanager
@@ -126,7 +169,7 @@ async def test_cancelling_one_read_leaves_its_batch_intact(reader):
 
 
 async def test_a_closed_connection_is_replaced(server, reader):
-    assert await server.redis.client_kill_filter(user="game")
+    assert await server.redis.client_kill_filter(user="ranks")
     assert await reader.counter("games") == 3
 
 
@@ -142,19 +185,71 @@ async def test_unreachable_redis(url):
         await reader.top("cup")
 
 
-@pytest.mark.parametrize(("topology", "fault"), [(sentinels, fail), (cluster, move_slot)])
-async def test_reads_follow_the_primary(tmp_path, topology, fault):
-    async with topology(tmp_path) as servers, AsyncReader(servers.url) as reader:
+@pytest.mark.parametrize(
+    ("url", "named"),
+    [
+        ("embedded", "valkey.port"),
+        ("redis://h?colour=red", "colour"),
+        ("redis+cluster://h?colour=red", "colour"),
+        ("redis://:1?hunter2=x@h", "option"),
+    ],
+)
+async def test_unusable_urls_are_rejected_at_once(url, named):
+    with pytest.raises(ValueError, match=named) as raised:
+        AsyncReader(url)
+    assert "hunter2" not in str(raised.value)
 
-        async def read():
-            with suppress(RankStoreDown):
-                return (await reader.rank("cup", "m1928")).rank, await reader.counter("games")
 
-        await fill(servers.url)
-        await eventually(read, equals=(1928, 3))
+async def test_agent_options_and_database_1(server, read):
+    for key in await server.ask("KEYS", "*"):
+        await server.ask("COPY", key, key, "DB", 1)
+    (counter,) = await server.ask("KEYS", "ct:*")
+    url = server.url.replace("//", LOGIN)
+    async with temporarily(server, "SET", counter, 4):
+        assert await read(f"{url}/1?{OPTIONS}") == [[1928, 3]] * len(PYTHONS)
+        assert await read(f"{url}?timeout=5") == [[1928, 4]] * len(PYTHONS)
+
+
+@pytest.mark.parametrize("form", ["rediss://{}", "rediss+cluster://{}", "rediss+sentinel://{}/a"])
+async def test_tls_options_apply_and_host_names_are_checked(read, tmp_path, form):
+    now, commands = datetime.now(UTC), []
+    authority = create_authority(now)
+    write_pair(tmp_path, "ca", authority)
+    write_pair(tmp_path, "redis", issue(authority, "redis", ["other.example"], now, 1))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "redis.pem", tmp_path / "redis.key")
+
+    async def record(reader, writer):
+        commands.append(await reader.read(4096))
+        writer.close()
+
+    async with await asyncio.start_server(record, "127.0.0.1", 0, ssl=context) as stub:
+        url = form.format(f"127.0.0.1:{stub.sockets[0].getsockname()[1]}")
+        url += f"?ssl_ca_certs={tmp_path}/ca.pem&ssl_min_version={ssl.TLSVersion.TLSv1_2.value}"
+        assert all(result.startswith("RankStoreDown") for result in await read(url))
+        assert commands == []
+        for option in ("ssl_check_hostname=no", "ssl_cert_reqs=none"):
+            assert all(each.startswith("RankStoreDown") for each in await read(f"{url}&{option}"))
+            assert len(commands) >= len(PYTHONS)
+            commands.clear()
+        # RedisCluster has no arguments for these two, and old versions lack them entirely.
+        await read(f"{url}&ssl_check_hostname=no&ssl_ca_path={tmp_path}&ssl_password=x")
+        assert commands
+
+
+@pytest.mark.parametrize(
+    ("topology", "database", "fault"), [(sentinels, 1, fail), (cluster, 0, move_slot)]
+)
+async def test_reads_follow_the_primary(tmp_path, read, topology, database, fault):
+    async with topology(tmp_path) as servers:
+        for server in servers.servers:
+            await server.ask(*ACL)
+        await fill(f"{servers.url}/{database}")
+        url = f"{servers.url.replace('//', LOGIN)}/{database}?{OPTIONS}"
+        await eventually(lambda: read(url), equals=[[1928, 3]] * len(PYTHONS))
         primary = await servers.primary()
         await fault(servers)
-        await eventually(read, equals=(1928, 3))
+        await eventually(lambda: read(url), equals=[[1928, 3]] * len(PYTHONS))
 
         async def has_moved():
             return await servers.primary() is not primary

@@ -7,29 +7,30 @@ from collections.abc import Sequence
 from functools import cache
 from hashlib import sha1
 from typing import Any
-from urllib.parse import urlsplit
 
-from redis.asyncio import Redis, RedisCluster, Sentinel
+from redis.asyncio import ConnectionPool, Redis, RedisCluster, Sentinel
 from redis.asyncio.cluster import ClusterNode
-from redis.asyncio.connection import parse_url
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import NoScriptError, RedisClusterException, RedisError
 
 from tallyring.errors import TallyringError
 from tallyring.redis.layout import error
+from tallyring.redis.url import RedisUrl
 
 COMMANDS_MAX = 16  # in flight
-_PORTS = {"sentinel": 26_379, "cluster": 6_379}
+# Its connections accept these options, but the constructor of RedisCluster does not.
+_NOT_CLUSTER_ARGUMENTS = ("db", "ssl_ca_path", "ssl_password")
 
 
 class Connection:
     """Runs scripts with a deadline. It connects on first use."""
 
     def __init__(self, url: str, timeout_s: float) -> None:
-        self._redis, *self._sentinels = _clients(url, timeout_s)
+        parsed = RedisUrl.parse(url)
+        self._redis, *self._sentinels = _clients(parsed, timeout_s)
         self._timeout_s = timeout_s
-        self._slots = asyncio.Semaphore(COMMANDS_MAX)
+        self._slots = asyncio.Semaphore(min(COMMANDS_MAX, parsed.connections_max or COMMANDS_MAX))
         self._is_closed = False
 
     async def run(self, script: str, keys: Sequence[str], *arguments: str) -> Any:
@@ -59,7 +60,7 @@ def _digest(script: str) -> str:
     return sha1(script.encode(), usedforsecurity=False).hexdigest()
 
 
-def _clients(url: str, timeout_s: float) -> list[Any]:
+def _clients(url: RedisUrl, timeout_s: float) -> list[Any]:
     """Create the client for data, followed by those for Sentinels."""
     common: dict[str, Any] = {
         "protocol": 2,
@@ -69,33 +70,24 @@ def _clients(url: str, timeout_s: float) -> list[Any]:
         "socket_timeout": timeout_s / 3,
         "socket_connect_timeout": timeout_s / 3,
     }
-    prefix, _, rest = url.partition("://")
-    scheme, _, kind = prefix.partition("+")
-    if not kind:
-        return [Redis.from_url(url, **common)]
-    if kind not in _PORTS:
-        raise ValueError("url: expected redis://, redis+sentinel:// or redis+cluster://")
-    rest, _, query = rest.partition("?")
-    authority, _, path = rest.partition("/")
-    credentials, _, hosts = authority.rpartition("@")
-    addresses = [_address(host, _PORTS[kind]) for host in hosts.split(",")]
-    service, _, database = path.partition("/")
-    options = common | dict(parse_url(f"{scheme}://{credentials}@/{database}?{query}"))
+    options = common | url.options
+    if not url.kind:
+        return [Redis.from_pool(ConnectionPool(**options))]
     if options.pop("connection_class", None):
         options["ssl"] = True
-    if kind == "cluster":
-        return [RedisCluster(startup_nodes=[ClusterNode(*node) for node in addresses], **options)]
-    if not service:
-        raise ValueError("url: needs the Sentinel service name as its path, for example /main")
+    if url.kind == "cluster":
+        return [_cluster(url.addresses, options)]
     sentinel_options = common | {name: options[name] for name in options if name.startswith("ssl")}
-    sentinel_options["password"] = options.pop("sentinel_password", None)
+    sentinel_options["password"] = url.sentinel_password
     sentinel_options["retry"] = Retry(NoBackoff(), 0)
-    sentinel = Sentinel(addresses, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
-    return [sentinel.master_for(service, **options), *sentinel.sentinels]
+    sentinel = Sentinel(url.addresses, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
+    return [sentinel.master_for(url.service, **options), *sentinel.sentinels]
 
 
-def _address(text: str, default_port: int) -> tuple[str, int]:
-    address = urlsplit(f"//{text}")
-    if not address.hostname:
-        raise ValueError("url: a server address is empty")
-    return address.hostname, address.port or default_port
+def _cluster(addresses: Sequence[tuple[str, int]], options: dict[str, Any]) -> RedisCluster:
+    extra = {name: options.pop(name) for name in _NOT_CLUSTER_ARGUMENTS if name in options}
+    cluster = RedisCluster(startup_nodes=[ClusterNode(*node) for node in addresses], **options)
+    cluster.connection_kwargs.update(extra)  # for the nodes that it discovers
+    for node in cluster.nodes_manager.startup_nodes.values():
+        node.connection_kwargs.update(extra)
+    return cluster
