@@ -16,7 +16,7 @@ from math import inf
 from pathlib import Path
 from time import monotonic
 from types import MappingProxyType, TracebackType
-from typing import Any, Self, Unpack
+from typing import Any, Literal, Self, TypeAlias, Unpack
 from urllib.parse import quote
 
 from tallyring.answers import (
@@ -54,6 +54,8 @@ OUTBOX_AFTER_S = 1.0  # with an outbox a write waits no longer than this for a r
 KEYLESS_S = 60.0  # for which it is remembered that a board takes no keys
 BOARDS_MAX = 10_000  # of which it is remembered
 PAGE = 1_000
+
+Ack: TypeAlias = Literal["local", "replicated"]
 
 
 class AsyncClient:
@@ -119,9 +121,10 @@ class AsyncClient:
         *,
         at: datetime | int | None = None,
         key: str | None = None,
+        ack: Ack = "local",
     ) -> Written:
         """Add to a member's score on a `sum`, `mean` or `trend` board."""
-        return await self.write(Entry(board, member, add=amount, **_given(at=at, key=key)))
+        return await self.write(Entry(board, member, add=amount, **_given(at=at, key=key)), ack=ack)
 
     async def score(
         self,
@@ -132,40 +135,48 @@ class AsyncClient:
         data: Any = None,
         at: datetime | int | None = None,
         key: str | None = None,
+        ack: Ack = "local",
     ) -> Written:
         """Report a member's result on a `best` or `latest` board."""
         return await self.write(
-            Entry(board, member, score=score, data=data, **_given(at=at, key=key))
+            Entry(board, member, score=score, data=data, **_given(at=at, key=key)), ack=ack
         )
 
-    async def like(self, board: str, member: str, actor: str) -> Written:
+    async def like(self, board: str, member: str, actor: str, *, ack: Ack = "local") -> Written:
         """Record a like on a `distinct` board, or a visit on a `unique` board."""
-        return await self.write(Entry(board, member, actor=actor))
+        return await self.write(Entry(board, member, actor=actor), ack=ack)
 
-    async def unlike(self, board: str, member: str, actor: str) -> Written:
+    async def unlike(self, board: str, member: str, actor: str, *, ack: Ack = "local") -> Written:
         """Remove a like."""
-        return await self.write(Entry(board, member, actor=actor, present=False))
+        return await self.write(Entry(board, member, actor=actor, present=False), ack=ack)
 
-    async def count(self, counter: str, amount: int = 1) -> Written:
+    async def count(self, counter: str, amount: int = 1, *, ack: Ack = "local") -> Written:
         """Add to a counter."""
-        return await self.write(Entry(COUNTERS, counter, add=amount))
+        return await self.write(Entry(COUNTERS, counter, add=amount), ack=ack)
 
-    async def write(self, entry: Entry) -> Written:
-        """Write an entry, or retry a failed write with `write(*error.entries)`.
+    async def write(self, entry: Entry, *, ack: Ack = "local") -> Written:
+        """Write one entry, or retry a failed write with `write(error.entries[0])`.
 
         While the outbox is not empty, entries with an actor are queued too, to keep their order.
 
+        Args:
+            ack: "replicated" returns only when two regions have the entry, and never queues it.
+
         Raises:
             Refused: the entry was permanently rejected.
+            NotReplicated: a region stored it, but no second region confirmed it in time.
             Unreachable, Unavailable: no region accepted it in time, and there is no outbox.
         """
         _require_entries(entry)
         apply_clock(entry, self._clock)
         is_definite = True
         try:
-            if self._outbox is None:
-                return await self._write(entry, inf)
-            if self._started().is_empty or entry.actor is None:
+            may_overtake = self._outbox is None or self._started().is_empty or entry.actor is None
+            if self._outbox is None or ack != "local":
+                if not may_overtake:
+                    raise _behind_outbox()
+                return await self._write(entry, inf, ack)
+            if may_overtake:
                 try:
                     return await self._write(entry, OUTBOX_AFTER_S)
                 except (Unreachable, Unavailable) as error:
@@ -509,14 +520,16 @@ class AsyncClient:
         response = await self._transport.answer(call, method, path, body, query)
         return answer(Corrected, {**response, "region": call.region.url})
 
-    async def _write(self, entry: Entry, wait_max_s: float) -> Written:
-        ends = monotonic() + self._timeout_s
+    async def _write(self, entry: Entry, wait_max_s: float, ack: Ack = "local") -> Written:
+        ends, query = monotonic() + self._timeout_s, {} if ack == "local" else {"ack": ack}
         while True:
             document = self._document(entry)
             path, left_s = _path("boards", document.pop("board"), "entries"), ends - monotonic()
-            call = self._transport.call(left_s, wait_max_s=wait_max_s)
+            # After `not_replicated`, a retry without a key would certainly count twice.
+            repeatable = ack == "local" or "key" in document
+            call = self._transport.call(left_s, wait_max_s=wait_max_s, repeatable=repeatable)
             try:
-                answered = await self._transport.answer(call, "POST", path, document)
+                answered = await self._transport.answer(call, "POST", path, document, query)
             except NoKeys as error:
                 if not self._goes_without_key(entry, error):
                     raise
@@ -571,6 +584,11 @@ def _require_entries(*entries: object) -> None:
         if not isinstance(entry, Entry):
             kind = type(entry).__name__
             raise TypeError(f"an Entry is needed, not a {kind}; for several: send_later(*entries)")
+
+
+def _behind_outbox() -> Unreachable:
+    detail = "a replicated like or unlike cannot overtake queued entries; call flush() first"
+    return Unreachable(detail, definite=True)
 
 
 def _given(**fields: Any) -> dict[str, Any]:

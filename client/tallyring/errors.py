@@ -209,6 +209,10 @@ class NotCounted(Unavailable):
     """The entry is valid, but another entry in its batch was rejected."""
 
 
+class NotReplicated(Unavailable):
+    """One region stored the write, but no other region confirmed it in time."""
+
+
 class TooStale(Unavailable):
     """The write given as `after` has not reached this region yet."""
 

@@ -16,6 +16,7 @@ from math import inf
 
 from tallyring.errors import (
     BadCertificate,
+    NotReplicated,
     RankStoreDown,
     RateLimited,
     Refused,
@@ -134,7 +135,8 @@ class Call:
         Raises:
             TallyringError: another try would not help, or count twice.
         """
-        self._error = error
+        if not isinstance(self._error, NotReplicated):  # it tells the caller that a copy exists
+            self._error = error
         self._is_definite = error.definite = self._is_definite and error.definite
         if not (self._repeatable or error.definite):
             raise error

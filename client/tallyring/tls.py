@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import ssl
+from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 from tallyring.errors import BadCertificate, Unreachable
 
@@ -19,16 +22,40 @@ _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
-    """Create a context that trusts only the certificates in a PEM file."""
+    """Create a context that trusts only the certificates in a PEM file, and follows its changes."""
+    context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.path = Path(ca_file).expanduser().absolute()
     try:
-        # PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
-        pem = Path(ca_file).expanduser().read_bytes().decode("ascii", "ignore").replace("\0", "")
-        # Empty `cadata` would select the system's CAs.
-        context = ssl.create_default_context(cadata=pem + "\n")
+        context.current = _context_of(context.path.read_bytes())
     except ssl.SSLError as error:
         raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
     except OSError as error:
         raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
+    return context
+
+
+class _ReloadingContext(ssl.SSLContext):
+    """Delegates each handshake to a context with the file's current certificates.
+
+    OpenSSL cannot remove a certificate from a context. This one trusts none itself.
+    """
+
+    path: Path
+    current: ssl.SSLContext
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        """Start a connection. An unusable file, such as a half-written one, changes nothing."""
+        with suppress(OSError):  # includes SSLError
+            self.current = _context_of(self.path.read_bytes())
+        return self.current.wrap_bio(*args, **kwargs)
+
+
+@lru_cache(maxsize=8)
+def _context_of(content: bytes) -> ssl.SSLContext:
+    # PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
+    pem = content.decode("ascii", "ignore").replace("\0", "")
+    # Empty `cadata` would select the system's CAs.
+    context = ssl.create_default_context(cadata=pem + "\n")
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
     return context
 

@@ -32,6 +32,7 @@ from tallyring.tls import handshake_error
 
 CONNECT_S = 2.0
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
+REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
 IDLE_MAX = 100  # connections that are kept open for later calls
 SILENCE_S = 40.0  # of a live stream, which says something every 15 s
 STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
@@ -145,6 +146,7 @@ class Transport:
         """Try until there is an answer; returns its JSON."""
         # In ASCII, so that a name which is no valid Unicode is refused by the agent, as others are.
         content = None if body is None else json.dumps(body).encode()
+        answer_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
         while True:
             region, wait_s = call.next(monotonic())
             await asyncio.sleep(wait_s)
@@ -160,6 +162,7 @@ class Transport:
                         content=content,
                         params=_given(query),
                         headers=None if content is None else {"Content-Type": "application/json"},
+                        timeout=httpx2.Timeout(answer_s, connect=CONNECT_S),
                     )
                 if response.is_success:
                     answered = response.json()

@@ -3,17 +3,22 @@
 import asyncio
 import ssl
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime
 
 import pytest
 import pytest_asyncio
 from tallyring import AsyncClient, BadCertificate, Unreachable
 
+from cluster.certificate_authority import create_authority
 from tests.integration.test_client_typescript import NODE
 from tests.integration.test_tls import invalid_pairs, write_pair
 from tests.integration.tls_rig import one_port_ring
 from tests.unit.client_types import FOLDER
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+OTHER_CA = create_authority(datetime.now(UTC)).certificate_pem
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -57,6 +62,7 @@ async def test_python(servers):
 @pytest.mark.skipif(NODE is None, reason="node is not installed")
 async def test_typescript(servers):
     ca_file, agent, broken = servers
+    ca_file.with_name("other-ca.pem").write_bytes(OTHER_CA)
     arguments = [ca_file, agent, *map("=".join, broken.items())]
     node = await asyncio.create_subprocess_exec(NODE, FOLDER / "test/tls.test.js", *arguments)
     assert await node.wait() == 0
@@ -69,6 +75,25 @@ async def test_ca_files_as_editors_save_them(servers, tmp_path, encoding):
     saved.write_text(f"# Zürich\n{ca_file.read_text()}\n", encoding, newline="\r\n")
     async with AsyncClient(agent, ca_file=saved) as game:
         assert await game.counter("unused") == 0
+
+
+async def test_new_connections_use_the_changed_ca_file(servers, tmp_path, monkeypatch):
+    ca_file, agent, _ = servers
+    monkeypatch.setattr("tallyring.transport.IDLE_MAX", 0)  # every request connects
+    rotated = tmp_path / "ca.pem"
+    rotated.write_bytes(OTHER_CA)
+    async with AsyncClient(agent, ca_file=rotated) as game:
+        with pytest.raises(BadCertificate):
+            await game.counter("unused")
+        rotated.write_bytes(OTHER_CA + ca_file.read_bytes())
+        assert await game.counter("unused") == 0
+        rotated.write_bytes(OTHER_CA[:200])  # an unusable file changes nothing
+        assert await game.counter("unused") == 0
+        rotated.unlink()
+        assert await game.counter("unused") == 0
+        rotated.write_bytes(OTHER_CA)
+        with pytest.raises(BadCertificate):
+            await game.counter("unused")
 
 
 async def test_unusable_ca_files(servers, tmp_path):

@@ -228,8 +228,8 @@ def test_each_code_that_a_method_can_meet_has_a_type() -> None:
     paths += ["/v1/entries", "/v1/counters/{name}", "/v1/boards/{board}/entries/{member}"]
     paths += ["/v1/boards/{board}/actors/{member}"]
     met = {code for route in ROUTES if route.path in paths for code in codes_of(route)}
-    # It never asks for `ack=replicated`, and always sends JSON.
-    for code in met - {"not_replicated", "unsupported_media"}:
+    # It always sends JSON.
+    for code in met - {"unsupported_media"}:
         error = refusal({"code": code})
         assert type(error) is not Refused, code
         assert type(error).__name__ in tallyring.__all__

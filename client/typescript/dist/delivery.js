@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

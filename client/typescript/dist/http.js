@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -61,6 +61,10 @@ export type Reading = {
     window?: string;
     after?: Pick<Written, "position" | "region"> | string;
 };
+/** Write options. With `ack: "replicated"`, a write waits for a second region and is never queued. */
+export type Writing = {
+    ack?: "local" | "replicated" | undefined;
+};
 type Query = Record<string, string | number | boolean | undefined>;
 type Options = {
     body?: unknown;
@@ -92,21 +96,21 @@ export declare class Client {
     #private;
     constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused, fetch }?: Settings);
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add<S = number>(board: string, member: string, amount?: Score, given?: Partial<Entry>): Promise<Written<S>>;
+    add<S = number>(board: string, member: string, amount?: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
-    score<S = number>(board: string, member: string, score: Score, given?: Partial<Entry>): Promise<Written<S>>;
+    score<S = number>(board: string, member: string, score: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-    like(board: string, member: string, actor: string): Promise<Written>;
+    like(board: string, member: string, actor: string, options?: Writing): Promise<Written>;
     /** Remove a like. */
-    unlike(board: string, member: string, actor: string): Promise<Written>;
+    unlike(board: string, member: string, actor: string, options?: Writing): Promise<Written>;
     /** Add to a counter. */
-    count(counter: string, amount?: number): Promise<Written>;
+    count(counter: string, amount?: number, options?: Writing): Promise<Written>;
     /**
      * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
      * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
      * are queued, to keep their order.
      */
-    write<S = number>(given: Entry): Promise<Written<S>>;
+    write<S = number>(given: Entry, { ack }?: Writing): Promise<Written<S>>;
     /** Remove a member's score from one window, or by default from all open windows. */
     removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";
@@ -6,6 +6,7 @@ import { importRows } from "./importing.js";
 export { OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export { BadCertificate };
 const ANSWER_MS = 5_000; // of one try
+const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
 const SILENCE_MS = 40_000; // of a live stream, which says something every 15 s
 const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
 const BACKOFF_MIN_MS = 100;
@@ -95,7 +96,9 @@ class Call {
     /** Note why a try failed. Throws where another one would not help, or count twice. */
     failed(region, error, timedOut = false) {
         const now = nowMs();
-        this.#error = error;
+        // `not_replicated` tells the caller that a copy exists, so later errors do not replace it.
+        if (this.#error.code !== "not_replicated")
+            this.#error = error;
         this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
         if (error instanceof Refused)
             error.problem.definite = this.#isDefinite;
@@ -178,37 +181,43 @@ export class Client {
             void this.#delivery.start(); // an earlier process may have left entries
     }
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add(board, member, amount = 1, given = {}) {
-        return this.write({ board, member, add: amount, ...given });
+    add(board, member, amount = 1, { ack, ...given } = {}) {
+        return this.write({ board, member, add: amount, ...given }, { ack });
     }
     /** Report a member's result on a `best` or `latest` board. */
-    score(board, member, score, given = {}) {
-        return this.write({ board, member, score, ...given });
+    score(board, member, score, { ack, ...given } = {}) {
+        return this.write({ board, member, score, ...given }, { ack });
     }
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-    like(board, member, actor) {
-        return this.write({ board, member, actor });
+    like(board, member, actor, options) {
+        return this.write({ board, member, actor }, options);
     }
     /** Remove a like. */
-    unlike(board, member, actor) {
-        return this.write({ board, member, actor, present: false });
+    unlike(board, member, actor, options) {
+        return this.write({ board, member, actor, present: false }, options);
     }
     /** Add to a counter. */
-    count(counter, amount = 1) {
-        return this.add("counters", counter, amount);
+    count(counter, amount = 1, options) {
+        return this.add("counters", counter, amount, options);
     }
     /**
      * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
      * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
      * are queued, to keep their order.
      */
-    async write(given) {
+    async write(given, { ack = "local" } = {}) {
         const entry = made(given);
         try {
             if (!this.#keeps)
-                return await this.#write(entry);
+                return await this.#write(entry, Infinity, ack);
             const waiting = this.#started(); // an earlier process may have left work
-            if (entry.actor == null || (await waiting.isEmpty())) {
+            const mayOvertake = entry.actor == null || (await waiting.isEmpty());
+            if (ack !== "local") {
+                if (mayOvertake)
+                    return await this.#write(entry, Infinity, ack);
+                throw new Unreachable("a replicated like or unlike cannot overtake queued entries; call flush() first");
+            }
+            if (mayOvertake) {
                 try {
                     return await this.#write(entry, OUTBOX_AFTER_MS);
                 }
@@ -415,6 +424,7 @@ export class Client {
     async #answer(call, method, where, options) {
         const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
         const body = options.body === undefined ? null : JSON.stringify(options.body);
+        const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
         for (;;) {
             const region = await call.next();
             this.#started();
@@ -424,7 +434,7 @@ export class Client {
             const allMs = Math.max(0, call.endsAt - nowMs());
             const leftMs = including ? call.shareMs(allMs) : allMs;
             try {
-                const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
+                const signal = AbortSignal.timeout(Math.min(answerMs, leftMs));
                 const url = region.url + where + search(options.query ?? {});
                 const response = await send(this.#fetch, url, { method, headers, body, signal });
                 if (response.ok) {
@@ -437,7 +447,7 @@ export class Client {
             catch (error) {
                 failure = unreachable(region.url, error);
                 timedOut = error instanceof DOMException && error.name === "TimeoutError";
-                if (timedOut && leftMs < ANSWER_MS) {
+                if (timedOut && leftMs < answerMs) {
                     // The call's own time is up. The region may be well, and wait for the write of `after`.
                     if (including)
                         failure = late();
@@ -498,14 +508,17 @@ export class Client {
         const where = path("boards", board, "import", kind);
         return (entries, window) => this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
     }
-    async #write(entry, waitMaxMs = Infinity) {
+    async #write(entry, waitMaxMs, ack = "local") {
         const endsAt = nowMs() + this.#timeoutMs;
+        const query = ack === "local" ? {} : { ack };
         for (;;) {
             const { board, ...body } = this.#document(entry);
-            const call = new Call(this.#regions, endsAt, true, waitMaxMs);
+            // After `not_replicated`, a retry without a key would certainly count twice.
+            const call = new Call(this.#regions, endsAt, ack === "local" || "key" in body, waitMaxMs);
             const where = path("boards", board, "entries");
             try {
-                const answer = await this.#answer(call, "POST", where, { body });
+                const options = { body, query };
+                const answer = await this.#answer(call, "POST", where, options);
                 return { ...answer.entries[0], position: answer.position, region: call.region.url };
             }
             catch (error) {

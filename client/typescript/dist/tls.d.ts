@@ -1,7 +1,8 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 import type { Fetch } from "./http.js";
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
- * Redirects of GET requests are not followed.
+ * The file is read for each request, so the CA can be replaced. Redirects of GET requests are not
+ * followed.
  */
 export declare function withCaFile(caFile: string): Fetch;

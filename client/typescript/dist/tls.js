@@ -1,21 +1,21 @@
-// Made by `make typescript` from a61fa0201e8d090f
+// Made by `make typescript` from 9f953e7077239d80
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";
 import { Agent, request } from "node:https";
+import { resolve as absolute } from "node:path";
 import { Readable } from "node:stream";
 const BODYLESS_STATUSES = [204, 205, 304];
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
- * Redirects of GET requests are not followed.
+ * The file is read for each request, so the CA can be replaced. Redirects of GET requests are not
+ * followed.
  */
 export function withCaFile(caFile) {
-    // PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
-    const ca = readFileSync(caFile, "latin1").replace(/[^\n -~]/g, "");
-    if (!ca.includes("-----BEGIN CERTIFICATE-----"))
-        throw new TypeError(`CA file ${caFile} contains no PEM certificate`);
+    const file = absolute(caFile);
+    let ca = readCertificates(file);
     // An intermediate needs no root. Node ignores the option before 20.18 and 22.9.
-    const agent = new Agent({ ca, allowPartialTrustChain: true, keepAlive: true });
+    const agent = new Agent({ allowPartialTrustChain: true, keepAlive: true });
     return async (url, init) => {
         if (new URL(url).protocol !== "https:")
             return fetch(url, init);
@@ -24,7 +24,12 @@ export function withCaFile(caFile) {
         const headers = Object.fromEntries(new Headers(init.headers));
         if (typeof body === "string")
             headers["content-length"] = `${Buffer.byteLength(body)}`;
-        const outgoing = request(url, { agent, method, headers });
+        try {
+            ca = readCertificates(file);
+        }
+        catch { } // an unusable file, such as a half-written one, changes nothing
+        // The agent keeps separate connections and TLS sessions for each value of `ca`.
+        const outgoing = request(url, { agent, ca, method, headers });
         const abort = () => outgoing.destroy(signal?.reason);
         signal?.addEventListener("abort", abort);
         outgoing.once("close", () => signal?.removeEventListener("abort", abort));
@@ -35,4 +40,11 @@ export function withCaFile(caFile) {
         incoming.resume();
         return new Response(null, head);
     };
+}
+function readCertificates(file) {
+    // PEM is ASCII, so dropping other bytes removes a BOM and decodes UTF-16.
+    const pem = readFileSync(file, "latin1").replace(/[^\n -~]/g, "");
+    if (!/-----BEGIN CERTIFICATE-----[^]+-----END CERTIFICATE-----/.test(pem))
+        throw new TypeError(`CA file ${file} contains no PEM certificate`);
+    return pem;
 }

@@ -51,6 +51,8 @@ export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { r
 export type Correction = { window?: string; reason?: string; at?: number | string; key?: string };
 /** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = { window?: string; after?: Pick<Written, "position" | "region"> | string };
+/** Write options. With `ack: "replicated"`, a write waits for a second region and is never queued. */
+export type Writing = { ack?: "local" | "replicated" | undefined };
 type Query = Record<string, string | number | boolean | undefined>;
 type Options = {
   body?: unknown;
@@ -62,6 +64,7 @@ type Options = {
 };
 
 const ANSWER_MS = 5_000; // of one try
+const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
 const SILENCE_MS = 40_000; // of a live stream, which says something every 15 s
 const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
 const BACKOFF_MIN_MS = 100;
@@ -154,7 +157,8 @@ class Call {
   /** Note why a try failed. Throws where another one would not help, or count twice. */
   failed(region: Region, error: TallyringError, timedOut = false): void {
     const now = nowMs();
-    this.#error = error;
+    // `not_replicated` tells the caller that a copy exists, so later errors do not replace it.
+    if ((this.#error as Refused).code !== "not_replicated") this.#error = error;
     this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
     if (error instanceof Refused) error.problem.definite = this.#isDefinite;
     if (!(error instanceof Refused)) {
@@ -252,9 +256,9 @@ export class Client {
     board: string,
     member: string,
     amount: Score = 1,
-    given: Partial<Entry> = {},
+    { ack, ...given }: Partial<Entry> & Writing = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, add: amount, ...given });
+    return this.write<S>({ board, member, add: amount, ...given }, { ack });
   }
 
   /** Report a member's result on a `best` or `latest` board. */
@@ -262,24 +266,24 @@ export class Client {
     board: string,
     member: string,
     score: Score,
-    given: Partial<Entry> = {},
+    { ack, ...given }: Partial<Entry> & Writing = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, score, ...given });
+    return this.write<S>({ board, member, score, ...given }, { ack });
   }
 
   /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-  like(board: string, member: string, actor: string): Promise<Written> {
-    return this.write({ board, member, actor });
+  like(board: string, member: string, actor: string, options?: Writing): Promise<Written> {
+    return this.write({ board, member, actor }, options);
   }
 
   /** Remove a like. */
-  unlike(board: string, member: string, actor: string): Promise<Written> {
-    return this.write({ board, member, actor, present: false });
+  unlike(board: string, member: string, actor: string, options?: Writing): Promise<Written> {
+    return this.write({ board, member, actor, present: false }, options);
   }
 
   /** Add to a counter. */
-  count(counter: string, amount = 1): Promise<Written> {
-    return this.add("counters", counter, amount);
+  count(counter: string, amount = 1, options?: Writing): Promise<Written> {
+    return this.add("counters", counter, amount, options);
   }
 
   /**
@@ -287,12 +291,19 @@ export class Client {
    * `key`, pass the event time as `at` too. While the outbox is not empty, entries with an actor
    * are queued, to keep their order.
    */
-  async write<S = number>(given: Entry): Promise<Written<S>> {
+  async write<S = number>(given: Entry, { ack = "local" }: Writing = {}): Promise<Written<S>> {
     const entry = made(given);
     try {
-      if (!this.#keeps) return await this.#write(entry);
+      if (!this.#keeps) return await this.#write(entry, Infinity, ack);
       const waiting = this.#started(); // an earlier process may have left work
-      if (entry.actor == null || (await waiting.isEmpty())) {
+      const mayOvertake = entry.actor == null || (await waiting.isEmpty());
+      if (ack !== "local") {
+        if (mayOvertake) return await this.#write(entry, Infinity, ack);
+        throw new Unreachable(
+          "a replicated like or unlike cannot overtake queued entries; call flush() first",
+        );
+      }
+      if (mayOvertake) {
         try {
           return await this.#write(entry, OUTBOX_AFTER_MS);
         } catch (error) {
@@ -546,6 +557,7 @@ export class Client {
   async #answer(call: Call, method: string, where: string, options: Options): Promise<any> {
     const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
     const body = options.body === undefined ? null : JSON.stringify(options.body);
+    const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
     for (;;) {
       const region = await call.next();
       this.#started();
@@ -555,7 +567,7 @@ export class Client {
       const allMs = Math.max(0, call.endsAt - nowMs());
       const leftMs = including ? call.shareMs(allMs) : allMs;
       try {
-        const signal = AbortSignal.timeout(Math.min(ANSWER_MS, leftMs));
+        const signal = AbortSignal.timeout(Math.min(answerMs, leftMs));
         const url = region.url + where + search(options.query ?? {});
         const response = await send(this.#fetch, url, { method, headers, body, signal });
         if (response.ok) {
@@ -567,7 +579,7 @@ export class Client {
       } catch (error) {
         failure = unreachable(region.url, error);
         timedOut = error instanceof DOMException && error.name === "TimeoutError";
-        if (timedOut && leftMs < ANSWER_MS) {
+        if (timedOut && leftMs < answerMs) {
           // The call's own time is up. The region may be well, and wait for the write of `after`.
           if (including) failure = late();
           timedOut = false;
@@ -634,14 +646,17 @@ export class Client {
       this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
   }
 
-  async #write(entry: Entry, waitMaxMs = Infinity): Promise<Written<any>> {
+  async #write(entry: Entry, waitMaxMs: number, ack = "local"): Promise<Written<any>> {
     const endsAt = nowMs() + this.#timeoutMs;
+    const query = ack === "local" ? {} : { ack };
     for (;;) {
       const { board, ...body } = this.#document(entry);
-      const call = new Call(this.#regions, endsAt, true, waitMaxMs);
+      // After `not_replicated`, a retry without a key would certainly count twice.
+      const call = new Call(this.#regions, endsAt, ack === "local" || "key" in body, waitMaxMs);
       const where = path("boards", board, "entries");
       try {
-        const answer: Schemas["WriteAnswer"] = await this.#answer(call, "POST", where, { body });
+        const options = { body, query };
+        const answer: Schemas["WriteAnswer"] = await this.#answer(call, "POST", where, options);
         return { ...answer.entries[0]!, position: answer.position, region: call.region.url };
       } catch (error) {
         if (!this.#goesWithoutKey(entry, error)) throw error;

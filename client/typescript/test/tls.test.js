@@ -1,6 +1,6 @@
 // Run by tests/integration/test_client_tls.py.
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { BadCertificate, Client } from "tallyring-client";
 import { withCaFile } from "tallyring-client/tls";
@@ -29,6 +29,22 @@ test("writes, errors, timeouts and streams work after failing over", async () =>
   const lost = after.position.replace(/^[0-9a-f]+/, "1234");
   const brief = new Client(agent, { fetch, timeoutMs: 200 });
   await assert.rejects(brief.counter("c", { after: lost }), { code: "too_stale" });
+});
+
+test("requests use the changed CA file", async () => {
+  const rotated = `${caFile}.rotated`;
+  const other = readFileSync(caFile.replace(/ca\.pem$/, "other-ca.pem"), "utf8");
+  writeFileSync(rotated, other);
+  const game = new Client(agent, { fetch: withCaFile(rotated) });
+  await assert.rejects(game.counter("c"), BadCertificate);
+  writeFileSync(rotated, other + readFileSync(caFile, "utf8"));
+  assert.equal(await game.counter("c"), 0);
+  writeFileSync(rotated, other.slice(0, 200)); // an unusable file changes nothing
+  assert.equal(await game.counter("c"), 0);
+  rmSync(rotated);
+  assert.equal(await game.counter("c"), 0);
+  writeFileSync(rotated, other);
+  await assert.rejects(game.counter("c"), BadCertificate);
 });
 
 test("a CA file may have a BOM and CRLF, but must contain a certificate", async () => {
