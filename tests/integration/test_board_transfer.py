@@ -87,18 +87,20 @@ async def scores(regions, board, window="all"):
 
 async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     url, redis = old_redis
-    define, switch, load, *others = sections(
+    define, switch, load, compare, *others = sections(
         page("docs/guides/migrating-from-redis.md"), 2
     ).values()
     variables = {"OLD_REDIS": url, "TALLYRING_URL": regions.ring["a"].url, "START": at(days=-1)}
-    variables["TODAY"] = at()[:10]
+    variables |= {"TODAY": at()[:10], "WEEK": "week:2026-W49"}
     old, live = Counter({f"{n:04}": n for n in range(2_100)}, ann=100), Counter(ann=5)
     await redis.zadd("leaderboard:xp", old)
+    await redis.zadd("leaderboard:xp:week", old_week := Counter(ann=20, bob=7))
     switched, stopped = set(), asyncio.Event()
 
     async def follow(section):
         for block in fences(section):
             script = f'tallyring() {{ "$0" -m cluster.cli "$@"; }}\n{block.body}'
+            script = f'python() {{ "$0" "$@"; }}\n{script}'
             done = await asyncio.to_thread(
                 subprocess.run,
                 ["bash", "-euc", script, sys.executable],
@@ -106,7 +108,7 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
                 env=os.environ | variables,
                 capture_output=True,
             )
-            assert done.returncode == 0, done.stderr
+            assert done.returncode == 0, (done.stdout, done.stderr)
 
     async def play(region):
         while not stopped.is_set():
@@ -138,9 +140,16 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     assert (await Cli(regions.ring["b"]).answers(*rerun))["unchanged"] == len(old)
     assert await scores(regions, "xp", "day") == live
 
+    assert await scores(regions, "xp", "week") == live + old_week
+
+    await follow(compare)
+    exported = map(json.loads, (tmp_path / "xp.jsonl").read_text().splitlines())
+    assert {row["member"]: row["score"] for row in exported} == expected
+    await redis.zadd("leaderboard:xp", {"ann": 10**6, "late": 1})
+    with pytest.raises(AssertionError, match=r"2 of \d+ members"):
+        await follow(compare.partition("Then compare")[2])
+
     await follow("".join(others))
-    exported = csv.DictReader((tmp_path / "xp.csv").read_text("utf-8-sig").splitlines())
-    assert {row["member"]: int(row["score"]) for row in exported} == expected
     assert await scores(regions, "drivers", "year") == {"007": 13.5}
     assert await scores(regions, "cup-long", "season:s1") == {"ann": 42}
 

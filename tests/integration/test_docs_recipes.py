@@ -1,0 +1,91 @@
+"""The manual's recipes for undoing a reset and widening a score range run as written."""
+
+import asyncio
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+from tallyring import AsyncClient, OutOfRange, TallyringError
+
+from cluster.local_ring.agent import free_port
+from cluster.local_ring.ring import LocalRing
+from tests.unit.documents import fences, page, sections
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def ring():
+    async with LocalRing(("eu",), settings={"ring": {"shards": 1}}) as ring:
+        yield ring
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def game(ring):
+    async with AsyncClient(ring["eu"].url, timeout_s=60) as game:
+        yield game
+
+
+class Terminal:
+    """Runs a page's commands in a folder, with the virtual environment activated."""
+
+    def __init__(self, folder, url):
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self._folder = folder
+        self._variables = os.environ | {"PATH": path, "TALLYRING_URL": url, "RING": "local"}
+
+    async def start(self, script):
+        return await asyncio.create_subprocess_exec(
+            "bash", "-euc", script, cwd=self._folder, env=self._variables
+        )
+
+    async def run(self, script):
+        assert await (await self.start(script)).wait() == 0, script
+
+
+def scripts(name, heading):
+    return [fence.body for fence in fences(sections(page(name), 2)[heading])]
+
+
+async def score(game, board):
+    with suppress(TallyringError):
+        return (await game.rank(board, "ann")).score
+
+
+async def test_undo_a_reset(ring, game, tmp_path):
+    port, terminal = str(free_port()), Terminal(tmp_path, ring["eu"].url)
+    recipe = scripts("docs/guides/corrections.md", "Undo a reset")
+    restore, start, copy = (script.replace("7501", port) for script in recipe)
+    await game.define("cup", rule="sum")
+    await game.add("cup", "ann", 40)
+    await terminal.run(f"tallyring backup eu.backup --config {ring['eu'].config}")
+    await game.request("POST", "/v1/boards/cup/reset")
+    assert (await game.add("cup", "ann", 2)).score == {"all": 2}
+
+    await terminal.run(restore)
+    agent = await terminal.start(f"exec {start}")
+    try:
+        async with AsyncClient(f"http://127.0.0.1:{port}") as rescue:
+            await eventually(lambda: score(rescue, "cup"), equals=40)
+        await terminal.run(copy)
+    finally:
+        agent.terminate()
+        await agent.wait()
+    await eventually(lambda: score(game, "cup"), equals=42)
+
+
+async def test_widen_the_score_range(ring, game, tmp_path):
+    await game.define("gold", rule="sum")
+    await game.add("gold", "highest", 134_217_727)
+    await game.add("gold", "lowest", -134_217_728)
+    for member, amount in (("highest", 1), ("lowest", -1)):
+        with pytest.raises(OutOfRange):
+            await game.add("gold", member, amount)
+    await game.remove_score("gold", "lowest")
+    for script in scripts("docs/guides/scoring.md", "Score range"):
+        await Terminal(tmp_path, ring["eu"].url).run(script)
+    await eventually(lambda: score(game, "gold"), equals=9_000_000_200_000_000)
