@@ -69,8 +69,8 @@ spec:
             periodSeconds: 5
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain
-          resources: # sizing: docs/operations/deploy.md
-            requests: {cpu: "1", memory: 512Mi}
+          resources: # per shard; see docs/operations/sizing.md
+            requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false
