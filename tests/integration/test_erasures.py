@@ -13,6 +13,7 @@ from agent.crdt.slot import Kind, slot_of_replica
 from agent.crdt.space import BANS_SPACE
 from agent.entry import Entry
 from agent.replica.board_changes import Define
+from agent.replica.checkpoints import Checkpoint
 from agent.replica.entries import Write
 from agent.replica.moderation import Erase, SetBan
 from agent.replica.operation import Operation
@@ -211,7 +212,9 @@ async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monk
         await a.do(entry(ERASED))
         await a.do(Erase(ERASED.encode(), b"k" * 16))
         await eventually(partial(purged_by, a, "a"))
-        await eventually(lambda: a.queue.state.cursors.get(-2) == a.queue.state.cursors[-1])
+        await eventually(
+            lambda: Checkpoint.ATTESTED.of(a.queue.state) == Checkpoint.CONFIRMED.of(a.queue.state)
+        )
         await ring.stop("a")
         repeated = []
         monkeypatch.setattr("agent.retention.purge.Purge.step", lambda *_: repeated.append(1))
@@ -222,7 +225,8 @@ async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monk
         assert a.queue.state.erased.closed(ERASED.encode())
 
 
-async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path):
+async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.retention.eraser.VACUUM_DELAY_S", 0.2)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         a = ring.agents["a"]
         await a.do(entry(ERASED, "key"))
@@ -233,6 +237,6 @@ async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path):
             await a.do(Erase(b"p%d" % len(a.queue.state.erased), bytes(16)))
             return await purged_by(a, "ab")
 
-        await eventually(purged, 60.0)
+        await eventually(purged)
         for agent in ring.agents.values():
             assert unwritten(agent)
