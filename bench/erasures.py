@@ -1,16 +1,18 @@
-"""Measures the memory and rate of erasures once there are many.
+"""Measures the memory, rate and startup time of erasures once there are many.
 
-The store, commit queue and collector run in this process, without HTTP, Redis or peers. Between the
-two timed series, finished erasures are preloaded as cells instead of being carried out.
+The store, commit queue and collector run in this process, without HTTP, Redis or peers. The erased
+members have no scores. Between the first and the last 10,000, finished erasures are preloaded as
+cells instead of being carried out.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
 import time
-import tracemalloc
-from collections.abc import AsyncIterator, Iterator
-from contextlib import closing
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing
 from itertools import islice
 from pathlib import Path
 
@@ -23,7 +25,7 @@ from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
 from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Committer
+from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
 from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
@@ -31,6 +33,7 @@ from bench.figures import Aim, Figure
 from bench.world import Scale
 
 TIMED = 10_000
+ROUNDS = 3
 CONCURRENT = 50
 KEY = bytes(16)
 
@@ -39,70 +42,110 @@ def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+class _Agent:
+    """The parts of an agent that carry out erasures."""
+
+    def __init__(self, store: SqliteStore, readers: Readers) -> None:
+        committer = Committer(store, lambda *_: (store.state().inc, 1))
+        self.queue, self._readers = CommitQueue(committer, _now_ms, self._committed), readers
+        self._collector: Collector | None = None
+
+    def _committed(self, commit: Commit) -> None:
+        if self._collector is not None:
+            self._collector.committed(commit)
+
+    async def erase(self, prefix: bytes, count: int) -> tuple[float, float]:
+        """Erase names; returns the seconds until all are complete, and until all are purged."""
+        queue = self.queue
+        self._collector = collector = Collector(queue, self._readers, _now_ms, 0.05)
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(collector.run())
+            await _until(lambda: not collector.status().purging)
+            began = time.monotonic()
+            for start in range(0, count, CONCURRENT):
+                names = (b"%b-%d" % (prefix, n) for n in range(count)[start : start + CONCURRENT])
+                await asyncio.gather(*(queue.submit(Erase(name, KEY)) for name in names))
+            await _until(lambda: not queue.state.erased.named)
+            complete_s, lsn = time.monotonic() - began, queue.state.lsn
+            await _until(lambda: Checkpoint.ATTESTED.of(queue.state) >= lsn)
+            running.cancel()
+        return complete_s, time.monotonic() - began
+
+    async def preload(self, count: int) -> None:
+        """Add finished erasures."""
+        self._collector, rows = None, _finished(count)
+        while part := tuple(islice(rows, 2_000)):
+            await self.queue.submit(Import(part))
+        stages = Checkpoint.CONFIRMED, Checkpoint.ATTESTED
+        await self.queue.submit(SetCheckpoints(dict.fromkeys(stages, self.queue.state.lsn)))
+        await self._readers.flush()
+
+
+@asynccontextmanager
+async def _agent(path: Path) -> AsyncIterator[_Agent]:
+    identity = Identity("r", "eu", "eu", new_incarnation(_now_ms(), 1), 1)
+    with closing(SqliteStore(path, identity)) as store, closing(Readers(store)) as readers:
+        store.begin(1)
+        agent = _Agent(store, readers)
+        agent.queue.start()
+        try:
+            await agent.queue.submit(Announce("eu", "http://127.0.0.1:1"))
+            await agent.queue.submit(CaughtUp())
+            yield agent
+        finally:
+            await agent.queue.stop()
+
+
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110 -- the collector has no events
+        await asyncio.sleep(0.01)
+
+
 def _finished(count: int) -> Iterator[Row]:
     """The cells of finished erasures."""
     at_ms = _now_ms()
-    for number in range(count):
-        id_ = tombstones.id_of(b"preloaded-%d" % number, KEY)
+    for id_ in sorted(tombstones.id_of(b"preloaded-%d" % number, KEY) for number in range(count)):
         yield Row(*tombstones.tombstone_cell(id_), 2, at_ms, b"", 0, 0)
         yield Row(*tombstones.confirmation_cell(id_, "eu"), tombstones.PURGED, at_ms, b"", 0, 0)
 
 
-def _bytes_each(count: int) -> float:
-    tracemalloc.start()
-    try:
-        erased = tombstones.Erasures().with_rows(islice(_finished(count), 0, None, 2))
-        return tracemalloc.get_traced_memory()[0] / len(erased)
-    finally:
-        tracemalloc.stop()
-
-
-async def _rate(queue: CommitQueue, readers: Readers, prefix: bytes) -> float:
-    """Erasures per second, from the first request until all are confirmed."""
-    collector = Collector(queue, readers, _now_ms, 0.05)
-    task = asyncio.create_task(collector.run())
-    try:
-        began = time.monotonic()
-        for start in range(0, TIMED, CONCURRENT):
-            names = (b"%b-%d" % (prefix, start + n) for n in range(CONCURRENT))
-            await asyncio.gather(*(queue.submit(Erase(name, KEY)) for name in names))
-        while collector.counts.confirmed < TIMED:
-            await asyncio.wait([task], timeout=0.01)
-            if task.done():
-                task.result()
-        rate = TIMED / (time.monotonic() - began)
-        while collector.status().purging and not task.done():
-            await asyncio.wait([task], timeout=0.05)
-        return rate
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
+def _heap_bytes(root: object) -> int:
+    """The size of an object and of all that it refers to, except classes."""
+    sizes: dict[int, int] = {}
+    waiting = [root]
+    while waiting:
+        each = waiting.pop()
+        if id(each) not in sizes and not isinstance(each, type):
+            sizes[id(each)] = sys.getsizeof(each)
+            waiting += gc.get_referents(each)
+    return sum(sizes.values())
 
 
 async def erasures(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure memory per finished erasure, and the rate after `scale.population` of them."""
-    count, inc = scale.population, new_incarnation(_now_ms(), 1)
-    note = f"{count:,} erasures, preloaded; in one process, without HTTP, Redis or peers"
-    size = await asyncio.to_thread(_bytes_each, count)
-    yield Figure("heap per finished erasure", "B", (size,), Aim(40, at_least=False), note=note)
+    """Compare the first erasures with those after `scale.population`."""
+    count = scale.population
+    timed, path = min(TIMED, count // 2), folder / "many.db"
+    note = f"after {count:,} preloaded erasures; one process, without HTTP, Redis or peers"
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
-    with closing(SqliteStore(folder / "erasures.db", Identity("r", "eu", "eu", inc, 1))) as store:
-        store.begin(1)
-        queue = CommitQueue(Committer(store, lambda *_: (inc, 1)), _now_ms, lambda _: None)
-        queue.start()
-        with closing(Readers(store)) as readers:
-            try:
-                await queue.submit(Announce("eu", "http://127.0.0.1:1"))
-                await queue.submit(CaughtUp())
-                first = await _rate(queue, readers, b"first")
-                rows = _finished(count - TIMED)
-                while part := tuple(islice(rows, 2_000)):
-                    await queue.submit(Import(part))
-                for cursor in (Checkpoint.CONFIRMED, Checkpoint.ATTESTED):
-                    await queue.submit(SetCheckpoints({cursor: queue.state.lsn}))
-                await readers.flush()
-                last = await _rate(queue, readers, b"last")
-            finally:
-                await queue.stop()
-    beside: dict[str, tuple[float, ...]] = {"first": (first,)}
-    yield Figure("erasures, until confirmed", "/s", (last,), Aim(0.7), beside, "first", note)
+    first = []
+    for number in range(ROUNDS):
+        async with _agent(folder / f"first-{number}.db") as agent:
+            first.append(await agent.erase(b"first", timed))
+    async with _agent(path) as agent:
+        await agent.erase(b"first", timed)
+        await agent.preload(count - timed)
+        last = [await agent.erase(b"last-%d" % number, timed) for number in range(ROUNDS)]
+        erased = agent.queue.state.erased
+    size = _heap_bytes(erased) / len(erased)
+    yield Figure("heap per finished erasure", "B", (size,), Aim(40, at_least=False), note=note)
+    before, after = (tuple(timed / each[0] for each in rounds) for rounds in (first, last))
+    yield Figure(
+        "erasures, until complete", "/s", after, Aim(0.7), {"first": before}, "first", note
+    )
+    before, after = (tuple(each[1] for each in rounds) for rounds in (first, last))
+    name = f"{timed:,} erasures, until purged"
+    yield Figure(name, "s", after, None, {"first": before}, "first", note)
+    began = time.monotonic()
+    async with _agent(path):
+        opened_s = time.monotonic() - began
+    yield Figure("opening the store", "s", (opened_s,), note=note)
