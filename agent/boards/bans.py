@@ -187,7 +187,8 @@ class Bans:
 
     def drop(self, member: bytes) -> None:
         """Forget a member, whose cells cease to exist."""
-        self._set(member, {})
+        if self._boards(member):
+            self._set(member, {})
 
     def _set(self, member: bytes, boards: _Expiries) -> None:
         index = index_of(member)

@@ -38,6 +38,7 @@ from agent.replica.collection import (
 from agent.replica.final_marks import MarkDiscarded
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
+from agent.retention.cutoff import Cutoff
 from agent.retention.due import Look, look, passing_marks
 from agent.retention.eraser import Eraser
 from agent.store.commit_queue import CommitQueue
@@ -47,7 +48,7 @@ from agent.store.readers import Readers
 logger = structlog.get_logger()
 Item = TypeVar("Item")
 
-BATCH_MAX = 200  # marks, or lifted bans in one transaction
+BATCH_MAX = 200  # marks or lifted bans in one transaction
 REST_MIN_S = 0.02  # between two chunks
 REST_TIMES = 4  # the pause after a chunk, as a multiple of the time that the chunk took
 LOOK_REST_TIMES = 10  # the same after a look at all windows
@@ -122,13 +123,15 @@ class Collector:
         self._look_at = self._rested_at = 0.0
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
-        self._eraser = Eraser(queue, readers, shown, self._drop, self._damaged)
+        self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
+        self._eraser = Eraser(queue, readers, shown, self._drop, self._damaged, self.cutoff)
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
 
     def committed(self, commit: Commit) -> None:
         """Wake the loop if a commit changed something for it. Called after each commit."""
         self._damaged.update(commit.damaged)
+        self.cutoff.committed(commit)
         watched = _watched(commit.state)
         if any(now is not before for now, before in zip(watched, self._seen, strict=True)):
             self._seen, self._changed = watched, True

@@ -27,6 +27,7 @@ from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
 from agent.replica.state import State
+from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
 from agent.retention.purge import Purge
 from agent.store.commit_queue import CommitQueue
@@ -53,6 +54,7 @@ class Eraser:
     Args:
         shown: whether the region's Redis includes this agent's log up to an lsn.
         drop: deletes cells, except those in `damaged`.
+        cutoff: postpones the purge of new erasures while final standings need that.
     """
 
     def __init__(
@@ -62,6 +64,7 @@ class Eraser:
         shown: Callable[[int], bool],
         drop: Callable[[Iterable[Key]], Awaitable[bool]],
         damaged: Set[Key],
+        cutoff: Cutoff,
     ) -> None:
         self._queue, self._readers = queue, readers
         self._shown, self._drop, self._damaged = shown, drop, damaged
@@ -70,7 +73,9 @@ class Eraser:
         self._vacuumed = self._attested = Checkpoint.ATTESTED.of(queue.state)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
-        self._pass: tuple[Purge, State] | None = None
+        self._pass: tuple[Purge, State | None] | None = None  # no state: up to a cutoff
+        self._cutoff = cutoff
+        self._before_cutoff: Erasures | None = None  # as of the last such pass
         self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
         self._vacuum_at = 0.0
         self._vacuum_due_at: float | None = None
@@ -96,7 +101,7 @@ class Eraser:
 
     def abandon_pass(self) -> None:
         """Start the pass again: the cells that its last step found may still be here."""
-        self._pass = None
+        self._pass = self._before_cutoff = None
 
     async def purge(self) -> float | None:
         """Do one step of a pass; returns the rest before the next, or None if there is none.
@@ -104,16 +109,20 @@ class Eraser:
         Names that are erased while a pass runs wait for the next one, together.
         """
         if self._pass is None:
-            state = self._queue.state
-            if not state.erased or state.erased is self._known:
-                self._known, self._searched = state.erased, state.lsn
+            newest = self._queue.state
+            if not newest.erased or newest.erased is self._known:
+                self._known, self._searched = newest.erased, newest.lsn
                 return None
-            purge, state, has_changes = await self._readers.read(self._plan)
-            if purge is None:
-                self._end_pass(state, has_changes=has_changes)
+            if (erased := self._cutoff.erasures()) is not None:
+                return await self._plan_before_cutoff(erased)
+            planned, newest, has_changes = await self._readers.read(self._plan)
+            if self._cutoff.erasures() is not None:  # the plan may include later erasures
+                return 0.0
+            if planned is None:
+                self._end_pass(newest, has_changes=has_changes)
                 await self.advance()
                 return 0.0
-            self._pass = purge, state
+            self._pass = planned, newest
         purge, state = self._pass
         left = await self._readers.read(purge.step)
         for start in range(0, len(left.cells), DROP_CELLS):
@@ -125,9 +134,23 @@ class Eraser:
             self._pass = None
             if not purge.is_whole:  # a later one finds the damaged cell again, when it is repaired
                 return None
-            self._end_pass(state, has_changes=True)
-            await self.advance()
+            if state is not None:
+                self._end_pass(state, has_changes=True)
+                await self.advance()
         return left.looked / SCAN_CELLS_PER_S
+
+    async def _plan_before_cutoff(self, erased: Erasures) -> float | None:
+        """Purge exactly these erasures, as the peers do. A later pass confirms them."""
+        known = self._before_cutoff or self._known or Erasures()
+        if erased is known:
+            return None
+        names = await asyncio.to_thread(
+            lambda: [
+                each.name for each in erased.unfinished() if each.name and not known.has(each.id)
+            ]
+        )
+        self._before_cutoff, self._pass = erased, (Purge(erased, names), None) if names else None
+        return 0.0 if names else None
 
     def _plan(self, snapshot: SqliteSnapshot) -> tuple[Purge | None, State, bool]:
         """The pass that a snapshot needs, its state, and whether any tombstone has changed."""
@@ -150,7 +173,7 @@ class Eraser:
         return Purge(state.erased, names) if names else None, state, has_changes
 
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
-        self._known, self._searched = state.erased, state.lsn
+        self._known, self._searched, self._before_cutoff = state.erased, state.lsn, None
         if has_changes:
             self._purged = state.lsn
             self._unshown.append((self._queue.state.lsn, state.lsn))

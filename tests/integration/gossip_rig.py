@@ -193,10 +193,10 @@ async def running(
         peers, limits, {Kind.RANGE: ranges.answer, Kind.FINAL: finals.answer}
     )
     gossip = Gossip(peers, client, limits, random)
-    collecting = Readers(store)
-    every_s = config.keeping.interval_s
+    collecting, every_s = Readers(store), config.keeping.interval_s
     collector = Collector(queue, collecting, options.clock, every_s, shown=options.shown)
     certifier = Certifier(queue, collecting, lambda: True, finals.fetch, every_s)
+    certifier.cutoff = collector.cutoff
     tell += [gossip.committed, cell_scrubber.committed, collector.committed, certifier.committed]
     await queue.submit(Announce(name, url))
     parts = (answering, cell_scrubber, ranges, collector, certifier)

@@ -1,0 +1,131 @@
+"""Lets final standings be certified while bans and erasures keep arriving.
+
+Agents must agree on a window's banned and erased members for as long as it takes to sum and copy
+it. If they repeatedly fail to, each picks the next cutoff on a common time grid. It then certifies
+with the bans and erasures made before the cutoff, and keeps the cells of later erasures for a
+limited time. Later changes apply to the certified standings as usual.
+
+Only progress depends on this: agents with different cutoffs have different digests and try again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+from agent.boards.bans import Bans, ban_in, ban_of
+from agent.boards.erasures import Erasures
+from agent.crdt.cell import Row
+from agent.crdt.slot import Kind
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE
+from agent.replica.state import Outcome, State
+from agent.store.committer import Commit
+
+ATTEMPTS_MAX = 12  # steps for one version before it gets a cutoff; it needs 5
+GRID_MIN_S, GRID_MAX_S = 4, 1_024  # powers of two
+HELD_SHARE = 0.75  # of the time until the next cutoff; erasures catch up in the rest
+
+
+class Cutoff:
+    """The bans and erasures as of a cutoff, for the windows that need one.
+
+    A cutoff lasts in proportion to the coarsest grid that it lies on, and the next one is on a
+    coarser grid. Agents that begin at different times therefore meet, and large windows get longer.
+
+    Args:
+        state: returns the newest state.
+        confirmed_ms: returns the time; None while it is not confirmed.
+    """
+
+    def __init__(self, state: Callable[[], State], confirmed_ms: Callable[[], int | None]) -> None:
+        self._state, self._confirmed_ms = state, confirmed_ms
+        self._attempts: Counter[tuple[bytes, int]] = Counter()  # by window and version
+        self._grid_s = GRID_MIN_S
+        self._cutoff_s: int | None = None
+        self._bans, self._erased = Bans(), Erasures()
+        # Both are set by the first change after the cutoff.
+        self._held: set[tuple[bytes, int]] = set()
+        self._held_until = 0.0
+
+    def attempted(self, space: bytes, version: int) -> None:
+        """Count a step that moderation can force to be repeated."""
+        self._attempts[space, version] += 1
+        self._expire()
+        if self._cutoff_s is not None or self._attempts[space, version] <= ATTEMPTS_MAX:
+            return
+        state, now_ms = self._state(), self._confirmed_ms()
+        if now_ms is not None:
+            self._cutoff_s = (now_ms // 1_000 // self._grid_s + 1) * self._grid_s
+            self._bans, self._erased = state.bans, state.erased
+            self._drop_bans(each.name for each in state.erased.unfinished() if each.name)
+
+    def finished(self, space: bytes) -> None:
+        """Forget a window that is no longer being certified."""
+        for key in [key for key in self._attempts if key[0] == space]:
+            del self._attempts[key]
+            self._held.discard(key)
+        if not self._starved():
+            self._grid_s = GRID_MIN_S
+        if not self._held and (self._held_until or not self._starved()):
+            self._release()
+
+    def state_for(self, space: bytes, version: int, state: State) -> State:
+        """The state to certify a window with."""
+        self._expire()
+        if (space, version) not in self._held:
+            return state
+        return replace(state, bans=self._bans, erased=self._erased)
+
+    def erasures(self) -> Erasures | None:
+        """The erasures whose cells may be deleted now; None for all."""
+        self._expire()
+        return self._erased if self._held else None
+
+    def committed(self, commit: Commit) -> None:
+        """Follow the changes made before the cutoff. Call after each commit."""
+        if commit.mended:
+            self._release()
+        if self._cutoff_s is not None:
+            for outcome in commit.outcomes:
+                self._follow(outcome, self._cutoff_s)
+
+    def _follow(self, outcome: Outcome, cutoff_s: int) -> None:
+        rows: list[Row] = []
+        for row in () if outcome.spaces.isdisjoint((BANS_SPACE, ERASED_SPACE)) else outcome.rows:
+            made_ms = self._made_ms(row)
+            if made_ms is not None and made_ms < cutoff_s * 1_000:
+                rows.append(row)
+            elif made_ms is not None and not self._held_until:
+                grid_s = min(cutoff_s & -cutoff_s, GRID_MAX_S)
+                self._held, self._grid_s = self._starved(), min(2 * grid_s, GRID_MAX_S)
+                self._held_until = time.monotonic() + HELD_SHARE * grid_s
+        self._bans, self._erased = self._bans.with_rows(rows), self._erased.with_rows(rows)
+        self._drop_bans(row.body for row in rows if row.slot[0] == Kind.ERASURE)
+
+    def _drop_bans(self, names: Iterable[bytes]) -> None:
+        """Omit the bans of erased members at once: agents delete them at different times."""
+        if self._bans:
+            self._bans = self._bans.copy()
+            for name in names:
+                self._bans.drop(name)
+
+    def _made_ms(self, row: Row) -> int | None:
+        """When a ban was changed or a name erased; None for rows that do not affect standings."""
+        if place := ban_in(row):
+            return ban_of(place[1], row.value).at_ms
+        if row.space != ERASED_SPACE or row.slot[0] == Kind.ACK or self._erased.has(row.member):
+            return None
+        return row.minor  # 0 for a key
+
+    def _starved(self) -> set[tuple[bytes, int]]:
+        return {key for key, count in self._attempts.items() if count > ATTEMPTS_MAX}
+
+    def _expire(self) -> None:
+        if self._held_until and time.monotonic() >= self._held_until:
+            self._release()
+
+    def _release(self) -> None:
+        self._cutoff_s, self._held, self._held_until = None, set(), 0.0
+        self._bans, self._erased = Bans(), Erasures()
