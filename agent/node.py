@@ -229,6 +229,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
         collector = build_collector(stack, peers, clock, projector)
         shards, ranks = build_ranks(stack, peers, rank_store, projector, local_shards)
         certifier, finals = build_certifier(stack, peers, client, clock, shards)
+        certifier.cutoff = collector.cutoff
         redis_scrubber = build_redis_scrubber(stack, peers, rank_store, projector)
         exchange_server, snapshots = build_exchange_server(peers, limits, ranges, finals)
         services = Services(

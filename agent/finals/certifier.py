@@ -49,6 +49,7 @@ from agent.finals.steps import (
 )
 from agent.replica.final_marks import MakeHashKey, MarkOmission
 from agent.replica.state import State
+from agent.retention.cutoff import Cutoff
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.finals import Held, final_in, held_of
@@ -153,6 +154,7 @@ class Certifier:
         self._shards_loop = BackgroundLoop(
             "certifying_empty_shard", self._find_elsewhere, retry_s=interval_s
         )
+        self.cutoff = Cutoff(lambda: queue.state, lambda: None)  # replaced by the collector's
         self._copies = Copies(queue, readers, fetch)
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -376,6 +378,7 @@ class Certifier:
         seeds = self._awaited_seeds() if final.override is None else ()
         now_ms, unreachable = self._outage()
         final = with_deadline(final, space, state, now_ms, unreachable)
+        state = self.cutoff.state_for(space, final.version, state)
         action = next_action(
             space,
             window,
@@ -392,12 +395,16 @@ class Certifier:
                 await self._copies.discard(space, kept)
                 self._pending.pop(space, None)
                 self._done.add(space)
+                self.cutoff.finished(space)
                 return False
             case Wait():
                 _note_wait(window, final, state, space)
                 if final.in_force is None and not gets_final(space, state):
                     self._pending.pop(space, None)
+                    self.cutoff.finished(space)
                 return False
+            case SumStandings() | CopyStandings() | Say():
+                self.cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
 
     def _check_conflict(self, space: bytes, final: Final) -> None:
