@@ -17,6 +17,7 @@ from agent.replica.exchange import CHUNKS_MAX, Chunk, Reply, Request, contiguous
 
 LIVE_S = 5.0  # a log that was read to its head this recently was not interrupted
 STALL_S = 5.0  # without a shrinking backlog, before other peers are read too
+SHORTER = 0.9  # backlogs that differ by less count as similar
 PACE_S = 10.0  # rates are averages over this time
 PACE_LEAST_S = 0.05
 GROWTH_MAX = 4  # of the chunks per request, from one request to the next
@@ -109,15 +110,14 @@ class Transfer:
         """Whether the reader of another peer's log should wait until this backlog is read.
 
         Only interrupted logs take part, so that healthy regions keep replicating to each other
-        while they read from one that has returned. A much shorter backlog does not wait either.
+        while they read from one that has returned. The shorter backlog goes first, so a transfer
+        resumes from its source after a failure; of two similar ones, the one that began first.
         """
-        return (
-            self._was_interrupted(now_s)
-            and other._was_interrupted(now_s)
-            and now_s - self._shrank_s < STALL_S
-            and self._reading_s < other._reading_s
-            and 2 * (other.left or inf) >= (self.left or 0)
-        )
+        if not (self._was_interrupted(now_s) and other._was_interrupted(now_s)):
+            return False
+        left, other_left = self.left or 0, other.left or inf
+        is_first = self._reading_s < other._reading_s and other_left >= SHORTER * left
+        return now_s - self._shrank_s < STALL_S and (is_first or left < SHORTER * other_left)
 
     def _was_interrupted(self, now_s: float) -> bool:
         return min(now_s, self._began_s) - self._head_s > LIVE_S
@@ -125,7 +125,8 @@ class Transfer:
 
 def awaited_peer(transfer: Transfer, by_peer: Mapping[str, Transfer], now_s: float) -> str:
     """The peer whose backlog is to be read before this transfer continues; empty if none."""
-    return next((name for name, each in by_peer.items() if each.precedes(transfer, now_s)), "")
+    others = ((name, each) for name, each in by_peer.items() if each is not transfer)
+    return next((name for name, each in others if each.precedes(transfer, now_s)), "")
 
 
 def next_chunks(request: Request, reply: Reply, took_s: float, timeout_s: float) -> int:

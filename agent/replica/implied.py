@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from agent.boards.possible import is_possible
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Row, row_of
 from agent.crdt.idempotency_record import Effect, space_of
@@ -35,7 +36,8 @@ class SentRecords:
         if row[2][0] == _RECORD:
             return False
         for record in self._undecoded.pop(row[1], ()):
-            self._slots.update([slot[:6] for slot in counters_of(record)])
+            if is_possible(record):  # else the receiver quarantines it, and derives nothing
+                self._slots.update([slot[:6] for slot in counters_of(record)])
         return row[:6] in self._slots
 
 

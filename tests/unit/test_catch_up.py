@@ -45,12 +45,22 @@ def test_the_first_source_is_kept_until_it_ends_fails_or_stalls():
     assert awaited(growing, 106) == ["", ""]
 
 
-def test_a_live_peer_and_a_short_backlog_do_not_wait():
-    peers = {**two_backlogs(), "live": Transfer(), "short": Transfer()}
+def test_a_live_peer_does_not_wait():
+    peers = {**two_backlogs(), "live": Transfer()}
     peers["live"].advance(part(0, 1_000), 99)
     peers["live"].advance(part(1_000, 1_010, newest=9_000), 101)
-    peers["short"].advance(part(0, 10, newest=50), 101)
-    assert awaited(peers, 102) == ["", "eu", "", ""]
+    assert awaited(peers, 102) == ["", "eu", ""]
+
+
+@pytest.mark.parametrize("read_to", [300, 900])
+def test_a_transfer_resumes_from_its_source_after_a_failure(read_to):
+    peers = two_backlogs()
+    peers["eu"].advance(part(10, read_to), 101)
+    peers["eu"].interrupt()
+    peers["us"].advance(part(20, 30), 102)
+    assert awaited(peers, 102) == ["", ""]
+    peers["eu"].advance(part(read_to, read_to + 10), 103)
+    assert awaited(peers, 103) == ["", "eu"]
 
 
 def test_the_remaining_time_allows_for_new_writes():
@@ -89,6 +99,8 @@ def test_only_slots_that_a_sent_record_yields_are_omitted():
     assert chunk_of(Snapshot({1: record, 2: slot})).rows == (record,)
     assert chunk_of(Snapshot({1: record, 2: higher})).rows == (record, higher)
     assert chunk_of(Snapshot({2: slot})).rows == (slot,)
+    impossible = record._replace(minor=2**62)  # 0.1.0 stored such values
+    assert chunk_of(Snapshot({1: impossible, 2: slot})).rows == (impossible, slot)
 
 
 def test_covered_spans_are_skipped_without_scanning():
