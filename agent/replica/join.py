@@ -263,10 +263,36 @@ class Join:
             kept = batch.row(slot[:3])
             if kept is not None:
                 batch.put(kept)
-        for slot in self.counters[row]:
+        for slot in self._raise_slots(row):
             if take(slot) and is_possible(slot):  # an impossible one was set aside
                 batch.implied.add(slot[:3])
         self._compensate(row)
+
+    def _raise_slots(self, record: Row) -> list[Row]:
+        """Join those slots of a peer's new record that simply grow; returns the others.
+
+        Most replicated changes are such slots. They share their record's member and stamp, so the
+        checks of `join` that depend on these are made once.
+        """
+        batch, slots = self.batch, self.counters[record]
+        state, inc, seq = batch.state, record[6], record[7]
+        is_ours = inc == state.inc or int.from_bytes(record[2][-8:]) == state.inc
+        if is_ours or seq <= state.vv.get(inc, 0) or batch.deleted:
+            return slots
+        rows, totals, collects = batch.rows, batch.totals, state.marks.collects
+        for index, slot in enumerate(slots):
+            if collects(slot[0]) or not is_possible(slot):
+                return slots[index:]
+            key, owner, old = slot[:3], slot[:2], None
+            if (current := batch.row(key)) is not None:
+                if slot[3] <= current[3] or seq == current[7]:
+                    return slots[index:]
+                old = current[3:6]
+                rows.pop(key, None)  # rule B
+            rows[key] = slot
+            totals[owner] = grown(batch.total(owner), slot[2][0], old, slot[3:6])
+            batch.implied.add(key)
+        return []
 
     def _follow_own(self, row: Row) -> None:
         """As `_follow`, of a cell in one of the agents' own spaces."""

@@ -7,6 +7,7 @@ reads the memtables and tables.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from agent.crdt.cell import Key, MemberKey, Row
@@ -97,14 +98,15 @@ class Recent(NamedTuple):
             return None
         newer: set[Key] = set()
         rows: list[Row | None] = []
-        for _, changed, _, implied, _, counters in reversed(batches):
-            for key, counter in reversed([*counters.cells()]):
+        for start, changed, _, implied, _, counters in reversed(batches):
+            skipped = max(0, lsn - start)
+            cells = islice(counters.cells(), max(0, skipped - len(changed)), None)
+            for key, counter in reversed([*cells]):
                 omitted = counter[6] == IMPLIED or key in newer
                 rows.append(None if omitted else counters.row(key, counter))
                 newer.add(key)
-            for row in reversed(changed):
+            for row in reversed(changed[skipped:]):
                 key = row[:3]
                 rows.append(None if key in implied or key in newer else row)
                 newer.add(key)
-        skipped = lsn - batches[0].start if batches else 0
-        return list(enumerate(rows[::-1][skipped : skipped + limit], lsn + 1))
+        return list(enumerate(rows[::-1][:limit], lsn + 1))
