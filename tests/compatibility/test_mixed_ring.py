@@ -34,6 +34,26 @@ def entries(side, count):
     ]
 
 
+def keyed(member, amount):
+    return {"member": member, "add": amount, "key": f"add{amount}", "at": MONDAY}
+
+
+def adjust_between_entries(agent, number):
+    """The slots of these members travel only in records, apart from the cells that adjust them."""
+    corrected, discounted = f"corrected-{number}", f"discounted-{number}"
+    agent.write("points", keyed(corrected, 5), keyed(discounted, 7))
+    agent.api.send(
+        "PUT", f"/v1/boards/points/entries/{corrected}", {"score": 100, "reason": "lost"}
+    )
+    discount = {
+        "board": "points",
+        "member": discounted,
+        "agent": agent.api.get("/v1/ring")["agent"],
+    }
+    agent.api.send("POST", "/v1/ring/discount", discount)
+    agent.write("points", keyed(corrected, -3), keyed(discounted, 2))
+
+
 def alarms(agent):
     """Active and past alarms, except that Redis does not share the agent's shifted clock."""
     counted = [
@@ -72,7 +92,9 @@ def test_mixed_ring_converges_after_a_partition(released_tree, tmp_path):
             assert not any(result.get("duplicate") for result in results)
             agent.write("points", {"member": f"banned-{number}", "add": 1})
             agent.api.send("PUT", f"/v1/bans/banned-{number}", {"reason": "bot"})
+            agent.write("points", keyed(f"erased-{number}", 4))
             agent.api.send("DELETE", f"/v1/members/erased-{number}")
+            adjust_between_entries(agent, number)
 
         # The two sides never run at the same time, so neither receives the other's writes.
         old.stop()
@@ -85,6 +107,8 @@ def test_mixed_ring_converges_after_a_partition(released_tree, tmp_path):
         ap.start()
 
         expected = Counter()
+        for number in (1, 2):
+            expected.update({f"corrected-{number}": 97, f"discounted-{number}": 2})
         for entry in (*entries(1, BACKLOG), *entries(2, BACKLOG), *retried):
             expected[entry["member"]] += entry["add"]
         for agent in ring:
