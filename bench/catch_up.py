@@ -1,7 +1,7 @@
 """Measures how a region recovers from an outage, compared with an earlier version.
 
 Two regions accept keyed results while the third is unreachable. CPU times include the flush and
-the region's Valkey. Each backlog ends with a check of all totals against plain integers.
+the region's Valkey. Each run ends with a check of all totals against plain integers.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from bench.world import Scale
 from cluster.local_ring.latency import Latencies, Prober
 
 BASELINE = "4d0c380"
-PLAYERS_MAX = 200_000
+PLAYERS_MAX = 100_000
+HOMES = 2  # the regions that stay connected, each with its share of the players
 BATCH, SLICE = 1_000, 10_000  # results per request, and between waits for replication
 FIRST_DATA_BYTES = 20_000  # more than probes and idle exchanges send in many seconds
 RESULTS_PER_S = 1_500
@@ -64,6 +65,7 @@ async def catch_up(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             if scale.backlog is None:
                 await run.measure_visibility(2 * scale.seconds)
                 await run.measure_recovery(OUTAGE * scale.seconds)
+            await run.check_totals()
             runs.append(run.values)
     notes = {RATE: f"{backlog:,} keyed results", FRESH: f"{OUTAGE * scale.seconds:g} s of outage"}
     for name, values in runs[0].items():
@@ -94,13 +96,14 @@ class _Run:
     async def populate(self) -> None:
         """Give every player a score in their home region, so that merges find stored cells."""
         regions = self.ring.regions
-        for first in range(0, self.players, 3 * SLICE):
-            for home, region in enumerate(regions):
-                numbers = range(first + home, min(first + 3 * SLICE, self.players), 3)
+        homes = regions[:HOMES]
+        for first in range(0, self.players, HOMES * SLICE):
+            for home, region in enumerate(homes):
+                numbers = range(first + home, min(first + HOMES * SLICE, self.players), HOMES)
                 for at in range(0, len(numbers), BATCH):
                     entries = [{"member": f"player-{n}", "add": 1} for n in numbers[at:][:BATCH]]
                     await self._write(region, entries)
-            await self._replicated(regions, regions)
+            await self._replicated(homes, regions)
         await game.drain(*self.ring.links.agents.values())
         for region in regions:
             await region.flushed()
@@ -112,7 +115,7 @@ class _Run:
         ring.links.cut_off(returning.agent.name)
         live_s = -sum(region.cpu_s for region in healthy)
         for number, first in enumerate(range(0, results, BATCH), 1):
-            await self._play(number % 2, min(BATCH, results - first))
+            await self._play(number % HOMES, min(BATCH, results - first))
             if number * BATCH % SLICE == 0:
                 await self._replicated(healthy, healthy)
         markers = await self._replicated(healthy, healthy)
@@ -135,13 +138,14 @@ class _Run:
         self._note(LIVE_CPU, live_s / len(healthy) / results * 1e6)
         self._note(SOURCE_CPU, (sum(each.cpu_s for each in healthy) - source_s) / results * 1e6)
         self._note(BYTES, (ring.links.wire_bytes - sent) / results)
-        await self._check_totals(returning)
 
     async def measure_visibility(self, seconds: float) -> None:
         """Measure the time from acknowledgement until a write is in the Valkey across each link."""
         async with Prober(self.ring.links.agents.values()) as prober:
             for pair, delay_s in DELAYS_S.items():
                 latencies = await _probe(prober, pair, seconds)
+                if latencies.lost:
+                    raise LoadError(f"{latencies.lost} writes did not cross {' - '.join(pair)}")
                 name = f"acknowledged to visible across {delay_s * 1000:.0f} ms"
                 self._note(f"{name}, p50", latencies.quantile(0.5) or 0.0)
                 self._note(f"{name}, p99", latencies.quantile(0.99) or 0.0)
@@ -164,8 +168,26 @@ class _Run:
             self._note(FRESH, time.monotonic() - healed)
             load.cancel()
 
+    async def check_totals(self) -> None:
+        """Compare the returning region's standings with the sums of everything that was written."""
+        await game.drain(*self.ring.links.agents.values())
+        url = f"{self.ring.regions[-1].agent.url}/v1/boards/{game.BOARD}/entries"
+        query, missing = {"window": game.SEASON["name"], "limit": "1000"}, dict(self._totals)
+        for offset in count(0, 1000):
+            async with self.ring.session.get(url, params={**query, "offset": offset}) as response:
+                response.raise_for_status()
+                entries = (await response.json())["entries"]
+            if not entries:
+                break
+            for entry in entries:
+                if missing.get(entry["member"]) == entry["score"]:
+                    del missing[entry["member"]]
+        if missing:
+            raise LoadError(f"{len(missing):,} totals are wrong after the catch-up")
+
     def _note(self, name: str, value: float) -> None:
-        self.values[name] = (*self.values.get(name, ()), value)
+        """Record a figure; of repeated measurements, the highest."""
+        self.values[name] = (max((*self.values.get(name, ()), value)),)
 
     async def _heal(self) -> None:
         """Heal the links, and wait until rows cross one to or from the returning region."""
@@ -189,7 +211,7 @@ class _Run:
         random, at_ms = self._random, time.time_ns() // 1_000_000
         entries = [
             {
-                "member": f"player-{random.randrange(home, self.players, 3)}",
+                "member": f"player-{random.randrange(home, self.players, HOMES)}",
                 "add": random.randrange(1, 999),
                 "key": random.randbytes(8).hex(),
                 "at": at_ms,
@@ -202,12 +224,11 @@ class _Run:
         began = time.monotonic()
         for tick in count():
             await asyncio.sleep(began + tick * game.BATCH / RESULTS_PER_S - time.monotonic())
-            tasks.create_task(self._play(tick % 2, game.BATCH))
+            tasks.create_task(self._play(tick % HOMES, game.BATCH))
 
     async def _use(self, region: Region) -> None:
         """Write and read in a region until cancelled; any rejection fails the run."""
         url = f"{region.agent.url}/v1/boards/{game.BOARD}/entries"
-        self.values |= {WRITE: (0.0,), READ: (0.0,)}
         for number in count():
             for name, method, target, body in (
                 (WRITE, "POST", url, {"member": f"local-{number}", "add": 1}),
@@ -217,7 +238,7 @@ class _Run:
                 async with self.ring.session.request(method, target, json=body) as response:
                     if response.status != 200:
                         raise LoadError(f"{method} during the catch-up: {await response.text()}")
-                self.values[name] = (max(*self.values[name], (time.monotonic() - began) * 1000),)
+                self._note(name, (time.monotonic() - began) * 1000)
             await asyncio.sleep(CLIENT_PAUSE_S)
 
     async def _write(self, region: Region, entries: list[dict[str, Any]]) -> None:
@@ -245,22 +266,6 @@ class _Run:
             for reader in readers:
                 while None in await reader.valkey.ask("ZMSCORE", key, *members):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
-
-    async def _check_totals(self, region: Region) -> None:
-        """Compare the region's standings with the sums of everything that was written."""
-        url = f"{region.agent.url}/v1/boards/{game.BOARD}/entries"
-        query, missing = {"window": game.SEASON["name"], "limit": "1000"}, dict(self._totals)
-        for offset in count(0, 1000):
-            async with self.ring.session.get(url, params={**query, "offset": offset}) as response:
-                response.raise_for_status()
-                entries = (await response.json())["entries"]
-            if not entries:
-                break
-            for entry in entries:
-                if missing.get(entry["member"]) == entry["score"]:
-                    del missing[entry["member"]]
-        if missing:
-            raise LoadError(f"{len(missing):,} totals are wrong after the catch-up")
 
 
 async def _probe(prober: Prober, pair: Sequence[str], seconds: float) -> Latencies:
