@@ -83,8 +83,9 @@ log = structlog.get_logger("tallyring.node")
 # of 5 ms each hand-over may wait that long for the interpreter lock.
 SWITCH_INTERVAL_S = 0.0005
 # Rows, totals and entries are many, short-lived and without cycles: the cycle collector is let run
-# less often than by default, and does not look at what was there at the start.
-GC_THRESHOLDS = (20_000, 20, 20)
+# less often than by default, and does not look at what was there at the start. The first threshold
+# exceeds what merging one chunk allocates, so that a catch-up rarely triggers a collection.
+GC_THRESHOLDS = (50_000, 8, 20)
 SHUTDOWN_S = 5.0
 LISTEN_BACKLOG = 1024
 DISK_CHECK_S = 1.0
