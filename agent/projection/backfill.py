@@ -26,7 +26,7 @@ SCAN_CELLS_MAX = 2_000  # read at a time, while the ones before are written
 SCAN_CHUNKS = 6  # in one slice: about 100 ms between two reads of the log
 COUNT_WINDOWS_MAX = 1_000  # in one slice, within COUNT_S
 COUNT_S = 0.05
-FILL_WINDOWS_MAX = 32  # small ones in one slice, so that each does not wait for a read of the log
+FILL_WINDOWS_MAX = 32  # small ones in one slice
 FILL_MEMBERS_MAX = 1_000  # of one script call: stalls Redis for 2 to 3 ms
 
 
@@ -58,34 +58,39 @@ class Backfill:
         uncounted = rebuild_queue.uncounted(COUNT_WINDOWS_MAX)
         if uncounted:
             await self._count(uncounted)
-            return True
-        filling = rebuild_queue.next_filling()
-        if filling is None:
-            if not self._writer.holding:
-                return False
-            await self._swap([each for each in rebuild_queue.fillings() if each.ready])
-            return True
+            if rebuild_queue.uncounted(1):
+                return True
+        # Small windows are counted, filled and swapped in one slice. Otherwise the new windows that
+        # each read of the log can bring would keep a rebuild from ending.
         members = 0
-        for left in range(FILL_WINDOWS_MAX, 0, -1):
+        for filled in range(FILL_WINDOWS_MAX):
+            filling = rebuild_queue.next_filling()
+            if filling is None:
+                if not self._writer.holding:
+                    return filled > 0
+                await self._swap([each for each in rebuild_queue.fillings() if each.ready])
+                break
             try:
-                await self._go_on(filling)
+                is_complete = await self._go_on(filling)
             except OutOfMemoryError:
                 await self._leave_out(filling)
                 break
             members += filling.members
-            is_full = left == 1 or members >= FILL_MEMBERS_MAX or not filling.ready
-            if is_full or (filling := rebuild_queue.next_filling()) is None:
+            if members >= FILL_MEMBERS_MAX or not is_complete:
                 break
         return True
 
-    async def _go_on(self, filling: Filling) -> None:
+    async def _go_on(self, filling: Filling) -> bool:
+        """Fill the next part of a window; returns whether the window is complete."""
         if not filling.scanned:
             await self._scan(filling)
         elif filling.strings_cursor is not None:
             await self._drop_strings(filling, filling.strings_cursor)
         too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
-        if filling.ready and not too_narrow and not self._writer.holding:
+        is_complete = filling.ready and not too_narrow
+        if is_complete and not self._writer.holding:
             await self._swap([filling])
+        return is_complete
 
     async def _leave_out(self, filling: Filling) -> None:
         """Delete a partly filled window for which Redis has no room; it is filled again later.

@@ -164,6 +164,23 @@ async def test_small_windows_share_a_slice(agent, monkeypatch):
     assert sum(slices) < 15
 
 
+async def test_new_boards_in_every_slice_do_not_starve_a_rebuild(agent, monkeypatch):
+    boards, fill = [], backfill.Backfill.fill
+
+    async def with_a_new_board(self):
+        if len(boards) < 20 and self._writer.holding:
+            boards.append(f"b{len(boards)}")
+            agent.define(boards[-1], rule="sum")
+            agent.add(boards[-1], {"ann": 1})
+        return await fill(self)
+
+    monkeypatch.setattr(backfill.Backfill, "fill", with_a_new_board)
+    scores = agent.fill(10)
+    async with agent.projecting():
+        await agent.serving(scores)
+    assert 0 < len(boards) < 5
+
+
 async def test_windows_that_are_computed_without_end_hold_up_no_rebuild(
     agent: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
