@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

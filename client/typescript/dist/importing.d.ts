@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

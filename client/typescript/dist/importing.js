@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */

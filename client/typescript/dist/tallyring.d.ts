@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 9f953e7077239d80
+// Made by `make typescript` from c1310ccb8d953326
 import type { Fetch } from "./http.js";
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
