@@ -20,7 +20,7 @@ from agent.api.history import take_samples
 from agent.api.services import Services
 from agent.config import Config
 from agent.errors import Indefinite, Refused
-from agent.finals.certifier import Certifier
+from agent.finals.certifier import Certifier, Deadlines
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
@@ -38,6 +38,7 @@ from agent.ranks.reads import Ranks
 from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import MergedRanks
 from agent.region.shard_client import Shards
+from agent.region.shard_windows import windows_elsewhere
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
@@ -133,10 +134,11 @@ def assemble(
     gossip = Gossip(peers, client, limits, SystemRandom())
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
     collector = _build_collector(stack, peers, manual_clock, projector)
-    certifier, finals = _build_certifier(stack, peers, client, manual_clock)
+    shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
+    certifier, finals = _build_certifier(stack, peers, client, manual_clock, shards)
+    certifier.cutoff = collector.cutoff
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
     exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, finals)
-    shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
     services = Services(
         config=config,
         queue=queue,
@@ -283,7 +285,7 @@ def _build_collector(
 
 
 def _build_certifier(
-    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None
+    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None, shards: Shards
 ) -> tuple[Certifier, FinalCalls]:
     """The certifier of finals, and the calls by which it fetches them from peers."""
     calls = FinalCalls(peers, client, peers.readers)
@@ -296,6 +298,9 @@ def _build_certifier(
         interval_s=peers.config.keeping.interval_s,
         awaited_seeds=peers.awaited_seeds,
         has_shards=peers.config.ring.shards > 1,
+        deadlines=Deadlines(
+            confirmed_ms, calls.unreachable, partial(windows_elsewhere, shards, peers.queue)
+        ),
     )
     return certifier, calls
 
