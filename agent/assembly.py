@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import structlog
 
-from agent.api.history import take_samples
-from agent.api.services import Services
 from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.certifier import Certifier, Deadlines
@@ -46,6 +44,9 @@ from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import ChunkLimits
 from agent.retention.collector import Collector
 from agent.ring_clock import RingClock
+from agent.service.admin.alarms import region_alarms
+from agent.service.admin.history import take_samples
+from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.lock import DATABASE
@@ -81,7 +82,6 @@ class Assembly:
     """
 
     services: Services
-    exchange_server: ExchangeServer
     ranges: Ranges
     loops: dict[str, Loop]
     _is_announced: bool = False
@@ -146,7 +146,7 @@ def assemble(
         ranks=ranks,
         projector=projector,
         now_ms=ring_clock.now_ms,
-        answer=exchange_server.answer,
+        exchange_server=exchange_server,
         peers=peers,
         leaving=Leaving(peers),
         cell_scrubber=cell_scrubber,
@@ -157,6 +157,7 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
+    peers.region_alarms = lambda: list(region_alarms(services).values())
     listeners += [
         gossip.committed,
         services.leaving.committed,
@@ -188,7 +189,7 @@ def assemble(
         "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes, disk_users),
         "flush": readers.flush_when_quiet,
     }
-    assembly = Assembly(services, exchange_server, ranges, loops)
+    assembly = Assembly(services, ranges, loops)
     loops["announcer"] = assembly.retry_announcement
     return assembly
 

@@ -23,10 +23,9 @@ import structlog
 from aiohttp import web
 
 from agent import event_loop
+from agent.api.frontend import Frontend
 from agent.api.http.tls_site import TlsSite
-from agent.api.probes import wait_for_leaving_shards
 from agent.api.server import AgentServer
-from agent.api.services import Services
 from agent.assembly import Resources, assemble
 from agent.config import Config
 from agent.crdt import hybrid_clock
@@ -34,6 +33,8 @@ from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
 from agent.ranks.rank_store import RankStore
 from agent.ring_clock import RingClock
+from agent.service.admin.readiness import wait_for_leaving_shards
+from agent.service.services import Services
 from agent.startup.begin import begin
 from agent.startup.bootstrap import bootstrap
 from agent.store.commit_queue import CommitQueue
@@ -192,15 +193,15 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
             local_shards=local_shards,
             tracing=opened.tracing,
         )
-        services = agent.services
+        services, frontend = agent.services, Frontend(agent.services)
         await agent.announce()
-        opened.server.serve(services)
+        opened.server.serve(frontend)
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)
         async with asyncio.TaskGroup() as tasks:
             for loop in agent.loops.values():
                 tasks.create_task(loop())
-            tasks.create_task(services.live.run())
+            tasks.create_task(frontend.live.run())
             tasks.create_task(_watch_disk(opened.disk, services.queue))
             tasks.create_task(_end_when_left(services, left))
 

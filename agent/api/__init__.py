@@ -1,1 +1,1 @@
-"""HTTP API: one module per resource, and the machinery below them in `http/`."""
+"""HTTP for the actions of `agent.service`: routes, decoding, ETags, streams and status codes."""

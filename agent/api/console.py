@@ -12,7 +12,6 @@ from aiohttp import web
 
 from agent.api.call import Call
 from agent.api.http.bodies import not_modified
-from agent.api.http.route import Route
 from agent.errors import NotFound
 
 MEDIA = {
@@ -48,16 +47,14 @@ def _files() -> dict[str, _File]:
     return found
 
 
-@Route("GET", "/", None, media="text/html", statuses=(200, 304))
 async def show_console(call: Call) -> web.Response:
     """Get the web console."""
     return _answer(call, PAGE)
 
 
-@Route("GET", "/console/{file}", None, media="*/*", statuses=(200, 304), codes=("unknown_route",))
 async def show_console_file(call: Call) -> web.Response:
     """Get a static asset of the web console."""
-    return _answer(call, call.path("file"))
+    return _answer(call, call.parts["file"])
 
 
 def _answer(call: Call, name: str) -> web.Response:

@@ -19,29 +19,23 @@ from urllib.parse import parse_qsl, urlencode
 import msgspec
 from aiohttp import web
 
-from agent.api.answers import PageAnswer
 from agent.api.call import Call
-from agent.api.http.auth import Token
 from agent.api.http.bodies import JSON, encode
 from agent.api.http.connections import send
-from agent.api.http.route import Query, Route
 from agent.api.live_channels import Channel, problem_event
-from agent.api.page_cache import PAGE_ENTRIES_MAX
-from agent.api.queries import AFTER, RANK_CODES, WINDOW
-from agent.api.ranks import page_answer
-from agent.api.services import Services
-from agent.api.waiting import placed_after
 from agent.background_loop import is_set_within
 from agent.entry import rfc3339
 from agent.errors import Refused, Unauthorized
 from agent.limits import LIVE_URL_S
+from agent.service.answers import PageAnswer
+from agent.service.dispatch import RankRead, dispatch
+from agent.service.ranks import find_window, page_answer
+from agent.service.services import Services
+from agent.service.tokens import Token
 
 KEEP_ALIVE_S = 15.0  # a comment where nothing is sent for so long: proxies close idle connections
 PROOF_BYTES = 18
 _INFO = b"tallyring live url"
-
-
-TOP = Query("limit", "integer", "Number of top members per event.", 10, 1, PAGE_ENTRIES_MAX)
 
 
 class LiveUrlAnswer(msgspec.Struct):
@@ -54,22 +48,21 @@ class LiveUrlAnswer(msgspec.Struct):
     expires_at: str
 
 
-@Route(
-    "POST",
-    "/v1/boards/{board}/live",
-    "read",
-    query=(WINDOW, TOP),
-    codes=("unknown_board", "unknown_window"),
-)
 async def make_live_url(call: Call) -> LiveUrlAnswer:
     """Create a short-lived stream URL that needs no Authorization header."""
-    board, window = call.placed().board.name, call.query["window"]
+    board, window = await _find_board(call), call.query["window"]
     end_s = call.services.now_ms() // 1000 + LIVE_URL_S
     secret = call.services.peers.secrets.current()[0]
     query = {"limit": call.query["limit"]} | ({} if window is None else {"window": window})
     query["token"] = f"{end_s}.{_proof(secret, call.caller, board, window, end_s)}"
     url = f"/v1/boards/{board}/live?{urlencode(query)}"
     return LiveUrlAnswer(url, rfc3339(end_s * 1000))
+
+
+async def _find_board(call: Call, after: str | None = None) -> str:
+    """Return the board's name, once the requested window exists and includes `after`."""
+    request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
+    return (await dispatch(call.services, call.caller, find_window, request)).board
 
 
 def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
@@ -85,7 +78,7 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
         raise Unauthorized("token: malformed URL token", hint=hint)
     if int(end) * 1000 <= services.now_ms():
         raise Unauthorized("token: this URL has expired", hint=hint)
-    for token in services.auth.tokens():
+    for token in services.tokens.tokens():
         if "read" in token.scopes and token.allows(board):
             for secret in services.peers.secrets.current():
                 right = _proof(secret, token, board, window, int(end))
@@ -107,41 +100,25 @@ DRAIN_S = 10.0
 EVENT_STREAM = "text/event-stream"
 
 
-TOKEN = Query(
-    "token", "string", "URL token from a POST to this path. Replaces the Authorization header."
-)
-
-
-@Route(
-    "GET",
-    "/v1/boards/{board}/live",
-    "read",
-    query=(WINDOW, TOP, AFTER, TOKEN),
-    codes=RANK_CODES,
-    headers=(("Last-Event-ID", "ID of the last event received, to resume a stream."),),
-    media="text/event-stream",
-    url_caller=maker_of,
-)
 async def show_live(call: Call) -> web.StreamResponse:
     """Stream a window's top-N page as server-sent events."""
     services, request, query = call.services, call.request, call.query
     # Refuses what is not there before anything is sent: a browser does not connect again then.
-    placed = await placed_after(call, call.path("board"), query["window"])
+    name = await _find_board(call, query["after"])
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers=headers)
     response.content_type = EVENT_STREAM
     if request.method == "HEAD":
         return response
-    live = services.live
+    live = call.frontend.live
     window, limit = query["window"], query["limit"]
 
     async def read_top() -> tuple[str, bytes]:
-        now = services.window(placed.board.name, window)
+        now = services.window(name, window)
         page = await page_answer(services, now, limit)
         return _id_of(page, now.board.generation), encode(page, JSON)
 
     call.hold(live.streams, 1)
-    name = placed.board.name
     channel = live.join(name, window, limit, call.holder, services.projector, read_top)
     try:
         await response.prepare(request)
@@ -161,13 +138,13 @@ async def show_live(call: Call) -> web.StreamResponse:
 
 async def _stream(call: Call, response: web.StreamResponse, channel: Channel, known: str) -> None:
     """Send a client each state that it does not have, until the stream ends."""
-    live, services = call.services.live, call.services
+    live, services = call.frontend.live, call.services
     was_stale = False
     while True:
         changed = channel.changed
         live.keep(call.request.protocol)
         try:
-            services.auth.check_in_force(call.caller)
+            services.tokens.check_in_force(call.caller)
         except Refused as error:
             await send(response, problem_event("end", error), DRAIN_S)
             return

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple, TypeAlias
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from agent.api.health import raised
-from agent.api.services import Services
+from agent.api.frontend import Frontend
 from agent.crdt.member_status import Status
 from agent.projection.status import Phase
 from agent.region.counts import DURATION_BOUNDS_S, Counts
+from agent.service.admin.alarms import raised
 from agent.tls import tls_of
 
 PEER_STATES = ("ok", "suspect", "down")
@@ -33,10 +33,11 @@ Value: TypeAlias = float | Mapping[Any, float | None] | None
 class Sources:
     """The services and status objects that metrics are read from, once per scrape."""
 
-    def __init__(self, services: Services) -> None:
-        self.services = services
+    def __init__(self, frontend: Frontend) -> None:
+        services = self.services = frontend.services
         self.counts = services.counts
-        self.live = services.live
+        self.live = frontend.live
+        self.exports = frontend.exports
         self.queue = services.queue
         self.state = services.queue.state
         self.peers = services.peers
@@ -185,7 +186,7 @@ METRICS: tuple[Metric, ...] = (
     gauge("finals_late", "Windows changed since certification.", lambda of: of.finals.late),
     gauge("finals_conflicts", "Windows with conflicting or incomplete certificates.",
         lambda of: of.finals.conflicts),
-    gauge("finals_exporting", "Exports in progress.", lambda of: of.services.exports.held),
+    gauge("finals_exporting", "Exports in progress.", lambda of: of.exports.held),
     *counters(
         "finals",
         lambda of: of.services.certifier.counts,
@@ -332,13 +333,13 @@ def _durations(counts: Counts) -> HistogramMetricFamily:
 class AgentCollector(Collector):
     """Collects the metrics of one agent. Nothing is read from disk or from Redis for it."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
+    def __init__(self, frontend: Frontend) -> None:
+        self._frontend = frontend
 
     def collect(self) -> Iterator[Family]:
         """All metrics, as they are now."""
-        yield _durations(self._services.counts)
-        sources = Sources(self._services)
+        yield _durations(self._frontend.services.counts)
+        sources = Sources(self._frontend)
         for kind, name, text, read, labels in METRICS:
             family = kind(f"tallyring_{name}", text, labels=labels)
             value = read(sources)

@@ -14,11 +14,11 @@ from typing import TypeAlias
 from aiohttp import web
 from cachetools import LRUCache
 
-from agent.api.answers import PageAnswer
 from agent.api.http.bodies import JSON, encode, not_modified
 from agent.region.consistency import freshness_of, lag_ms_of
 from agent.region.overload import Overload, Reads
 from agent.replica.state import State
+from agent.service.answers import PageAnswer
 
 KEPT_MS, KEPT_UNDER_LOAD_MS = 1_000, 10_000
 PAGES_MAX = 256  # about 30 KB each at the most

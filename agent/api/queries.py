@@ -1,9 +1,12 @@
-"""Query parameters and error codes that several routes share."""
+"""The query parameters and error codes of routes."""
 
 from __future__ import annotations
 
+import re
+
 from agent.api.http.route import Query
-from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
+from agent.api.page_cache import PAGE_ENTRIES_MAX
+from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import is_position
 
 WINDOW = Query(
@@ -53,6 +56,90 @@ DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anyth
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
+RANK_WINDOW = Query(
+    "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."
+)
+RANK = Query(
+    "rank",
+    "boolean",
+    "Include the new ranks of up to 100 members. Ranks are omitted if they are not available"
+    " within `api.rank_wait_s` (default 0.5 s).",
+    False,
+)
+TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
+REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
+CURSOR = Query(
+    "cursor",
+    "string",
+    "The `next` or `previous` value of a page. Stays valid while ranks change.",
+    least=1,
+)
+PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previous window.", False)
+EXACT = Query(
+    "exact",
+    "boolean",
+    "`false` allows an estimated rank far down a sharded board; `true` forbids it. By default,"
+    " ranks are estimated only during overload.",
+)
+DETAILS = Query(
+    "details",
+    "boolean",
+    "`false` reads only Redis, which is faster, especially with shards: `data` is null, and"
+    " `reached_at` has the resolution used for ties (null with ties `shared` or `member`).",
+    True,
+)
+NEIGHBORS = Query(
+    "neighbors", "integer", "Number of neighbors to return on each side.", 0, 0, NEIGHBORS_MAX
+)
+SCORE = Query(
+    "score",
+    "string",
+    "The score to rank: `71.5`, or `points=7,goals=5` with columns.",
+    least=1,
+    required=True,
+)
+LOCAL_SHARD = Query(
+    "shard",
+    "string",
+    "`all` for every shard of this machine, or the number of one. Default: this process only.",
+)
+LOST_GENERATION = Query("generation", "integer", "Defaults to the newest generation with entries.")
+REASON = Query("reason", "string", "Reason for lifting the ban, up to 500 characters.")
+BOARD = Query(
+    "board", "string", "Return only bans that apply to this board, including global bans."
+)
+MEMBER = Query("member", "string", "Return only this member's bans, on a single page.")
+ROWS = Query("limit", "integer", "Maximum number of rows; default 100.", None, 1, PAGE_MEMBERS_MAX)
+VERSION = Query("version", "integer", "Certified version; defaults to the current one.")
+FORMAT = Query("format", "string", "`json`, or `jsonl` to export all rows as signed JSON Lines.")
+TOP = Query("limit", "integer", "Number of top members per event.", 10, 1, PAGE_ENTRIES_MAX)
+TOKEN = Query(
+    "token", "string", "URL token from a POST to this path. Replaces the Authorization header."
+)
+AT = Query(
+    "at",
+    "string",
+    "Event time as RFC 3339 or Unix milliseconds. Defaults to the current time.",
+    numeric=re.compile("-?[0-9]{1,16}"),
+)
+REMOVAL = (
+    Query("window", "string", "Window name or ID. Defaults to all open windows."),
+    Query(
+        "at",
+        "string",
+        "Time of the removal, as RFC 3339 or Unix milliseconds.",
+        numeric=re.compile("-?[0-9]{1,18}"),
+    ),
+    Query("key", "string", "Idempotency key. Corrections are ordered by `at`, then by `key`."),
+    Query("reason", "string", "Reason that `explain` shows, up to 256 bytes."),
+)
+CORRECTED_WINDOW = Query(
+    "window", "string", "Window name or ID. Defaults to all that contain `at`."
+)
+REBUILD_ID = Query("id", "string", "ID of a rebuild whose progress to include.")
+READY_FOR = Query(
+    "for", "string", "`writes`, or `ranks` to require that rank reads are available too.", "writes"
+)
 
 CLOSED_CODES = ("removed", "leaving", "fork")
 """Why an agent takes no writes any more."""
@@ -70,3 +157,42 @@ RANK_CODES = (
     "busy",
 )
 """Of reads of ranks."""
+WRITE_CODES = (
+    "unknown_board",
+    "out_of_range",
+    "grow_only",
+    "window_closed",
+    "rate_limited",
+    "not_counted",
+    "no_keys",
+    *KEY_CODES,
+    *ACK_CODES,
+)
+CORRECTION_CODES = (
+    "unknown_board",
+    "unknown_window",
+    "window_closed",
+    "out_of_range",
+    "key_conflict",
+    "member_erased",
+    "feature_unsupported",
+    *CLOSED_CODES,
+)
+ACTOR_CODES = (
+    "unknown_board",
+    "member_erased",
+    "out_of_range",
+    "window_closed",
+    "rate_limited",
+    "not_replicated",
+    *CLOSED_CODES,
+)
+BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
+FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
+DEFINITION_CODES = (
+    "board_conflict",
+    "out_of_range",
+    "tie_budget",
+    "feature_unsupported",
+    *CLOSED_CODES,
+)

@@ -1,6 +1,6 @@
-"""HTTP server of an agent: finds each request's route, calls its handler, counts it.
+"""HTTP server of an agent: finds each request's route, runs its action, counts it.
 
-There are no middlewares and no aiohttp application: between aiohttp's parser and the handler a
+There are no middlewares and no aiohttp application: between aiohttp's parser and the dispatcher a
 request passes through one coroutine.
 """
 
@@ -19,7 +19,7 @@ from aiohttp import hdrs, web
 from prometheus_client import ProcessCollector
 
 from agent.api.call import Call
-from agent.api.health import region_alarms
+from agent.api.frontend import Frontend
 from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
 from agent.api.http.headers import Cors
@@ -31,8 +31,6 @@ from agent.api.live import EVENT_STREAM
 from agent.api.metrics import AgentCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer
 from agent.api.routes import ROUTES
-from agent.api.services import Services
-from agent.api.shard_answers import complete_in_shards, serve_in_shard
 from agent.background_loop import is_set_within
 from agent.errors import Malformed, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
@@ -76,10 +74,9 @@ class AgentServer(BoundedServer):
         """Set what the agent is doing while it starts, for GET /readyz."""
         self._step = step
 
-    def serve(self, services: Services) -> None:
-        """Serve the agent's routes from now on, and tell peers what is wrong with this region."""
-        services.peers.region_alarms = lambda: list(region_alarms(services).values())
-        self.request_handler = _handler(services, self)
+    def serve(self, frontend: Frontend) -> None:
+        """Serve the agent's routes from now on."""
+        self.request_handler = _handler(frontend, self)
         self._start_ended.set()
 
     def pre_shutdown(self) -> None:
@@ -104,9 +101,10 @@ class AgentServer(BoundedServer):
         return await self.request_handler(request)
 
 
-def _handler(services: Services, server: AgentServer) -> Handler:
+def _handler(frontend: Frontend, server: AgentServer) -> Handler:
     """Make the function that answers requests."""
-    services.registry.register(AgentCollector(services))
+    services, auth = frontend.services, frontend.auth
+    services.registry.register(AgentCollector(frontend))
     ProcessCollector(registry=services.registry)
     router = Router((route.method, route.path, _target(route, services.counts)) for route in ROUTES)
     unknown, not_shown = services.counts.of(UNKNOWN), Durations(UNKNOWN)
@@ -121,22 +119,22 @@ def _handler(services: Services, server: AgentServer) -> Handler:
             target, values = router.find(request.method, path)
             counts, durations, route = target.counts, target.durations, target.route
             if tls.cert_file:
-                check_transport(tls, services.auth, request, route.path)
-            if route.url_caller is not None and services.auth.by_url(request, text):
+                check_transport(tls, auth, request, route.path)
+            if route.url_caller is not None and auth.by_url(request, text):
                 caller = route.url_caller(services, values, text)
             else:
-                caller = route.caller(services.auth, request, values)
+                caller = route.caller(auth, request, values)
             query = route.parse_query(text) if text else target.no_query
             route.check_body(request)
             if "Expect" in request.headers:
                 await _expected(request)
-            call = Call(services, request, caller, values, query)
+            call = Call(frontend, services, route, request, caller, values, query)
             try:
-                elsewhere = await serve_in_shard(call, route)
-                answer = elsewhere or await route.handler(call)
+                if route.adapter is None:
+                    answer = await call.run(await call.bind())
+                else:
+                    answer = await route.adapter(call)
                 response = answer if isinstance(answer, web.StreamResponse) else call.answer(answer)
-                if elsewhere is None:
-                    await complete_in_shards(call, route)
             finally:
                 if call.holding is not None:
                     call.holding.end()
@@ -153,7 +151,7 @@ def _handler(services: Services, server: AgentServer) -> Handler:
             tracing.answered(request, route.path if route else "", response.status, took_s)
         return response
 
-    services.live.keep = server.spoke
+    frontend.live.keep = server.spoke
     return handle
 
 
@@ -188,9 +186,8 @@ def _log_failure(
 
 
 def _target(route: Route, counts: Counts) -> _Target:
-    of_ring = route.boards == "all" and "{board}" not in route.path
     load = "write" if route.scope == "submit" else route.scope or ""
-    durations = Durations("" if of_ring else load)
+    durations = Durations("" if route.needs_all_boards else load)
     if route.media != EVENT_STREAM:  # a stream lasts as long as its client listens
         counts.durations[route.method, route.path] = durations
     return _Target(route, route.defaults(), counts.of(route.path), durations)

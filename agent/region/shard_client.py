@@ -104,6 +104,24 @@ _failure = msgspec.msgpack.Decoder(Failure)
 _encode = msgspec.msgpack.Encoder().encode
 
 
+def _pack(value: object) -> bytes:
+    """Encode a request or result. Integers beyond 64 bits need JSON, inside a msgpack extension."""
+    try:
+        return _encode(value)
+    except OverflowError:
+        return _encode(msgspec.msgpack.Ext(0, msgspec.json.encode(value)))
+
+
+def _unpack(decoder: msgspec.msgpack.Decoder[Any], packed: msgspec.Raw) -> Any:
+    try:
+        return decoder.decode(packed)
+    except msgspec.ValidationError:
+        extension = msgspec.msgpack.decode(packed)
+        if not isinstance(extension, msgspec.msgpack.Ext):
+            raise
+        return msgspec.json.decode(extension.data, type=decoder.type)
+
+
 class Shards:
     """The shards of this region.
 
@@ -347,14 +365,14 @@ class ShardCall(Generic[Request, Answer]):
         try:
             async with asyncio.timeout(shards.read_s if self._is_read else None):
                 answer = await shards.ask(
-                    shard, self.name, _encode(request), waits=waits, local=local
+                    shard, self.name, _pack(request), waits=waits, local=local
                 )
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise
             why = f"shard {shard} did not respond: {words_of(error)}"
             raise Unavailable("busy", why, hint="retry shortly") from None
-        return self._answers.decode(answer)  # type: ignore[no-any-return]
+        return _unpack(self._answers, answer)  # type: ignore[no-any-return]
 
     async def ask_local(self, services: Any, shard: int, request: Request) -> Answer:
         """Call a shard's process on this machine, which may be the current process."""
@@ -369,6 +387,11 @@ class ShardCall(Generic[Request, Answer]):
     async def answer(self, services: Any, request: msgspec.Raw) -> tuple[bool, object]:
         """Answer a call of another shard."""
         try:
-            return True, await self._function(services, self._requests.decode(request))
+            decoded = _unpack(self._requests, request)
+        except msgspec.ValidationError:
+            return False, Failure.of(version_mismatch(services.shards.own))
+        try:
+            result = await self._function(services, decoded)
+            return True, msgspec.Raw(_pack(result))
         except (Refused, Indefinite) as error:
             return False, Failure.of(error)

@@ -127,7 +127,7 @@ def _ask(made: Config, seed: str) -> Roster:
 
 def _has_tokens(path: Path) -> bool:
     """Whether a tokens file has any; ConfigError if it is invalid."""
-    from agent.api.http.auth import read_tokens
+    from agent.service.tokens import read_tokens
 
     return bool(read_tokens(path))
 

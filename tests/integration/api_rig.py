@@ -24,10 +24,10 @@ from aiohttp import web
 from redis.asyncio import Redis
 from yarl import URL
 
+from agent.api.frontend import Frontend
 from agent.api.http.openapi import encoded
 from agent.api.routes import ROUTES
 from agent.api.server import AgentServer
-from agent.api.services import Services
 from agent.assembly import Assembly, Resources, assemble
 from agent.config import Config, parse
 from agent.crdt.cell import Row
@@ -41,6 +41,7 @@ from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.replica.ring_changes import CaughtUp
 from agent.ring_clock import RingClock
+from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.identity import Identity, new_identity
@@ -83,6 +84,7 @@ class Api:
     readers: Readers
     redis: Redis
     services: Services
+    frontend: Frontend
     clock: ManualClock | None
     links: dict[str, PeerConnection] = field(default_factory=dict)
 
@@ -179,10 +181,10 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def _serve(stack: AsyncExitStack, services: Services) -> str:
+async def _serve(stack: AsyncExitStack, frontend: Frontend) -> str:
     """Serve the API on a free port and return its URL."""
-    server = AgentServer(services.config.api.origins)
-    server.serve(services)
+    server = AgentServer(frontend.services.config.api.origins)
+    server.serve(frontend)
     runner = web.ServerRunner(server)
     await runner.setup()
     stack.push_async_callback(runner.cleanup)
@@ -235,14 +237,14 @@ async def running_api(
             redis_url = server.url
         plain = await stack.enter_async_context(Redis.from_url(plain_url or redis_url))
         agent = await start_agent(stack, config, redis_url, clock)
-        services = agent.services
+        services, frontend = agent.services, Frontend(agent.services)
         services.peers.refused["replay"] = 1  # so that its metric has a sample
-        url = await _serve(stack, services)
-        loops = agent.loops | {"live": services.live.run}
+        url = await _serve(stack, frontend)
+        loops = agent.loops | {"live": frontend.live.run}
         stopped = [*stopped, *CALL_PEERS, *(() if keeps else ("collector", "certifier"))]
         async with running_loops(loops, stopped), aiohttp.ClientSession() as session:
             queue, readers, links = services.queue, services.readers, services.peers.links
-            yield Api(url, session, queue, readers, plain, services, clock, links)
+            yield Api(url, session, queue, readers, plain, services, frontend, clock, links)
 
 
 async def is_ready(api: Api) -> bool:

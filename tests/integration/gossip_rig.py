@@ -167,7 +167,7 @@ async def running(
 
     async def exchange(request: web.Request) -> web.Response:
         inbox.append(await request.read())
-        status, kind, body = await agent.exchange_server.answer(inbox[-1])
+        status, kind, body = await services.exchange_server.answer(inbox[-1])
         return web.Response(status=status, content_type=kind, body=body)
 
     async with AsyncExitStack() as stack:
@@ -206,7 +206,7 @@ async def running(
                 services.queue,
                 services.readers,
                 services.peers,
-                agent.exchange_server,
+                services.exchange_server,
                 services.cell_scrubber,
                 agent.ranges,
                 services.collector,

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from agent.api import paging as slot_pages
+from agent.service import paging as slot_pages
 from agent.store.manual_clock import ManualClock
 from tests.integration.api_rig import Api, running_api
 

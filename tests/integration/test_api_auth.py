@@ -18,12 +18,11 @@ from aiohttp import web
 from structlog.testing import capture_logs
 
 from agent.api import live
-from agent.api.health import raised
-from agent.api.http import auth
-from agent.api.http.auth import CHECK_AGAIN_S, Auth, read_tokens
 from agent.api.http.route import Route
 from agent.api.routes import ROUTES
 from agent.errors import ConfigError, Unavailable
+from agent.service.admin.alarms import raised
+from agent.service.tokens import CHECK_AGAIN_S, TokenStore, read_tokens
 from agent.store.manual_clock import ManualClock
 from cluster.local_ring.agent import free_port
 from tests.integration.api_rig import Answer, Api, running_api
@@ -307,7 +306,7 @@ async def test_a_live_url_is_never_logged(api: Api) -> None:
 async def test_a_withdrawn_token_ends_its_streams_and_urls(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(auth, "CHECK_AGAIN_S", 0.0)
+    monkeypatch.setattr("agent.service.tokens.CHECK_AGAIN_S", 0.0)
     file = api.services.config.auth.tokens_file
     assert file is not None
     file.write_text(TOKENS + token("guest", "read", "season-1"))
@@ -315,7 +314,7 @@ async def test_a_withdrawn_token_ends_its_streams_and_urls(
     url = await _live_url(api, "guest")
     async with api.session.get(api.url + url) as stream:
         assert stream.status == 200
-        streams = api.services.live.streams
+        streams = api.frontend.live.streams
         with pytest.raises(Unavailable):  # its share is that of its address, not of the token
             streams.take("127.0.0.1", streams.most // 2)
         file.write_text(TOKENS)
@@ -390,7 +389,7 @@ async def test_a_changed_file_counts_within_a_second(tmp_path: Path) -> None:
     file = tmp_path / "tokens.toml"
     file.write_text(token("old", "read"))
     now_s = 100.0
-    tokens = Auth(file, monotonic_s=lambda: now_s)
+    tokens = TokenStore(file, monotonic_s=lambda: now_s)
     known = [t.name for t in tokens.tokens()]
     assert known == ["old"]
     file.write_text(token("new", "read"))
@@ -424,11 +423,11 @@ async def test_a_file_that_can_not_be_used(tmp_path: Path, text: str) -> None:
 @pytest.fixture
 def tokens_file(api, monkeypatch):
     """The agent's tokens file, reloaded on every request and restored afterwards."""
-    monkeypatch.setattr(auth, "CHECK_AGAIN_S", 0)
+    monkeypatch.setattr("agent.service.tokens.CHECK_AGAIN_S", 0)
     path = api.services.config.auth.tokens_file
     yield path
     path.write_text(TOKENS)
-    api.services.auth.tokens()
+    api.services.tokens.tokens()
 
 
 @pytest.mark.parametrize("text", ["", "\ufeff\r\n", '# [[token]]\n# name = "reader"\n'])

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from agent.api import bans
 from agent.boards.erasures import confirmation_cell
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind, slot_of_one
 from agent.crdt.space import RING_SPACE
 from agent.replica.collection import ConfirmErasures, ForgetNames
 from agent.replica.membership import pack_agent
+from agent.service import bans
 from agent.store.manual_clock import ManualClock
 from tests.integration.api_rig import Answer, Api, merge, page, row_of, running_api
 

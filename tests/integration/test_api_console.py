@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import agent.api
-from agent.api import history
 from agent.region.counts import Durations, answered_within_ms
+from agent.service.admin import history
 from tests.integration.api_rig import Api, running_api
 from tests.integration.loops import running_loops
 from tests.waiting import eventually

@@ -2,9 +2,9 @@
 
 import pytest
 
-from agent.api.health import raised
 from agent.replica.features import AUTHORS, FEATURES
 from agent.replica.ring_changes import Announce
+from agent.service.admin.alarms import raised
 from tests.integration.api_rig import now_ms, page, running_api
 from tests.integration.test_api_auth import TOKENS
 

@@ -162,18 +162,18 @@ async def test_an_export_whose_rows_are_lost_ends_without_an_end(api: Api, tmp_p
         db.commit()
     with pytest.raises(aiohttp.ClientPayloadError):
         await raw_export(api)
-    assert api.services.exports.held == 0
+    assert api.frontend.exports.held == 0
     assert (await api.get("/healthz")).status == 200
 
 
 async def test_exports_at_once_are_bounded(api: Api) -> None:
     await certified(api, ann=1)
-    api.services.exports.take("127.0.0.1", EXPORTS_MAX // 2)
+    api.frontend.exports.take("127.0.0.1", EXPORTS_MAX // 2)
     status, problem, headers = await raw_export(api)
     assert (status, json.loads(problem)["code"]) == (503, "busy")
     assert headers["Retry-After"] == "1"
-    api.services.exports.give_back("127.0.0.1", EXPORTS_MAX // 2)
+    api.frontend.exports.give_back("127.0.0.1", EXPORTS_MAX // 2)
     assert (await raw_export(api))[0] == 200
     async with api.session.head(api.url + FINAL, headers=LINES) as response:
         assert (response.status, await response.read()) == (200, b"")
-    assert api.services.exports.held == 0
+    assert api.frontend.exports.held == 0

@@ -154,7 +154,7 @@ async def test_a_starting_agent_is_alive_and_answers_others_as_soon_as_it_can(
         waiting = tasks.create_task(starting.post("/v1/counters/s", {"by": 2}))
         while not server.connections:  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(0)
-        server.serve(api.services)
+        server.serve(api.frontend)
     assert (waiting.result().status, waiting.result().body["value"]) == (200, 2)
     assert (await starting.get("/readyz")).status == 200
     await runner.cleanup()

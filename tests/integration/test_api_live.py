@@ -169,7 +169,7 @@ async def test_a_retired_board_ends_the_stream_and_a_reset_does_not(api: Api) ->
             assert event.name == "stale"
         assert event.data["code"] == "unknown_board"
         assert await ear.ended()
-    assert (api.services.live.streams.held, api.services.live.tops.held) == (0, 0)
+    assert (api.frontend.live.streams.held, api.frontend.live.tops.held) == (0, 0)
 
 
 async def test_ranks_that_can_t_be_read_are_told_once_and_then_it_goes_on(
@@ -207,13 +207,13 @@ async def test_one_reader_serves_all_who_listen_to_the_same(
     ):
         for ear in (one, two, other):
             await ear.until()
-        assert (api.services.live.streams.held, api.services.live.tops.held) == (3, 2)
+        assert (api.frontend.live.streams.held, api.frontend.live.tops.held) == (3, 2)
         await write(api, a=1)
         events = [await ear.until("a") for ear in (one, two, other)]
         assert len({event.id for event in events}) == 1
 
     async def alone() -> bool:
-        return (api.services.live.streams.held, api.services.live.tops.held) == (0, 0)
+        return (api.frontend.live.streams.held, api.frontend.live.tops.held) == (0, 0)
 
     await eventually(alone)
 
@@ -222,20 +222,20 @@ async def test_one_caller_has_half_of_all_live_streams(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "KEEP_ALIVE_S", 0.1)  # the agent notices closed streams as often
-    monkeypatch.setattr(api.services.live.streams, "most", 4)
+    monkeypatch.setattr(api.frontend.live.streams, "most", 4)
     async with listening(api), listening(api):
         refused = await api.get("/v1/boards/cup/live")
         assert (refused.status, refused.code) == (503, "busy")
         assert refused.headers["Retry-After"] == "1"
         assert "per-client limit of 2" in refused.body["detail"]
-        api.services.live.streams.take("another", 2)
+        api.frontend.live.streams.take("another", 2)
         with pytest.raises(Unavailable, match="agent-wide limit of 4"):
-            api.services.live.streams.take("a third")
-        api.services.live.streams.give_back("another", 2)
-    monkeypatch.setattr(api.services.live.tops, "most", 2)
+            api.frontend.live.streams.take("a third")
+        api.frontend.live.streams.give_back("another", 2)
+    monkeypatch.setattr(api.frontend.live.tops, "most", 2)
 
     async def empty() -> bool:
-        return api.services.live.tops.held == 0
+        return api.frontend.live.tops.held == 0
 
     await eventually(empty)
     async with listening(api):
@@ -266,12 +266,12 @@ async def test_a_listener_that_takes_nothing_is_dropped_and_disturbs_nobody(
     try:
         async with listening(api, "limit=100") as ear, asyncio.timeout(60):
             number = 0
-            while not api.services.live.dropped:
+            while not api.frontend.live.dropped:
                 number += 1
                 entries = [{"member": name, "score": number, "data": data} for name in names]
                 await api.post("/v1/boards/cup/entries", {"entries": entries})
                 await heard(ear, number)
-        assert api.services.live.dropped == 1
+        assert api.frontend.live.dropped == 1
     finally:
         deaf.close()
 
@@ -316,7 +316,7 @@ async def test_a_thousand_listeners_cost_their_sockets(api: Api) -> None:
         async with asyncio.timeout(30):
             for reader, _ in ears:
                 await reader.readuntil(b"event: top")
-            assert (api.services.live.streams.held, api.services.live.tops.held) == (1_000, 1)
+            assert (api.frontend.live.streams.held, api.frontend.live.tops.held) == (1_000, 1)
             await write(api, a=1)
             for reader, _ in ears:
                 await reader.readuntil(b'"member":"a"')

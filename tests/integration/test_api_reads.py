@@ -15,12 +15,12 @@ from typing import Any, cast
 import pytest
 from aiohttp import web
 
-from agent.api.answers import PageAnswer
 from agent.api.page_cache import TopPages
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.region.consistency import Freshness
 from agent.region.overload import SAMPLES, Overload
+from agent.service.answers import PageAnswer
 from agent.store.manual_clock import ManualClock
 from tests.integration.api_rig import Api, is_ready, running_api
 from tests.integration.command_rig import Cli
@@ -305,7 +305,7 @@ async def test_a_page_that_is_kept_tells_its_age_and_is_not_too_stale_for_anybod
     await read(api, f"/v1/boards/cup/entries?after={after}")
     now = [api.services.now_ms()]
     object.__setattr__(api.services, "now_ms", lambda: now[0])
-    api.services.top._pages.clear()
+    api.frontend.top._pages.clear()
     await read(api, "/v1/boards/cup/entries")
     fresh = await read(api, "/v1/boards/cup/entries")  # the one that is kept
     now[0] += 600
@@ -317,7 +317,7 @@ async def test_a_page_that_is_kept_tells_its_age_and_is_not_too_stale_for_anybod
     assert (refused.status, refused.code) == (503, "too_stale")
     now[0] += 400
     assert await api.get("/v1/boards/cup/entries") is not None
-    assert next(iter(api.services.top._pages.values())).made_ms == now[0]
+    assert next(iter(api.frontend.top._pages.values())).made_ms == now[0]
 
 
 async def test_a_ban_or_a_definition_made_here_is_seen_at_once(api: Api) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.api.http.auth import read_tokens
+from agent.service.tokens import read_tokens
 from tests.unit.documents import ROOT, fences, page
 
 DEPLOY = ROOT / "deploy"

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.api.health import raised
 from agent.entry import rfc3339
+from agent.service.admin.alarms import raised
 from agent.store.disk_room import DiskRoom
 from tests.integration.api_rig import now_ms, running_api
 from tests.waiting import eventually

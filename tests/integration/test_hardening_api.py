@@ -19,9 +19,9 @@ from aiohttp import web
 
 from agent.api.http import bodies, connections
 from agent.api.http.connections import BoundedServer
-from agent.api.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
 from agent.boards.catalog import BoardWindow
 from agent.ranks.reads import Ranks, View
+from agent.service.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
 from tests.integration.api_rig import Api, running_api
 from tests.waiting import eventually
 
@@ -105,7 +105,7 @@ async def test_what_is_no_http_is_answered_with_a_problem(
 async def test_unfinished_bodies_hold_bounded_memory(
     api: Api, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    shares = api.services.peer_bodies if path == "/v1/peer" else api.services.bodies
+    shares = api.frontend.peer_bodies if path == "/v1/peer" else api.frontend.bodies
     monkeypatch.setattr(shares, "most", 512 * KIB)  # a caller has half of it
     post = f"POST {path} HTTP/1.1\r\nContent-Type: application/json\r\n".encode() + HOST
     head = post + b"Content-Length: 4000000\r\n\r\n"

@@ -14,12 +14,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from agent.api.http.auth import LOOPBACK
-from agent.api.operations import SHARD_CHANGE, Operation
 from agent.config import load
 from agent.errors import Unavailable
 from agent.ranks.embedded import EmbeddedValkey
 from agent.region.shard_client import Shards
+from agent.service.admin.ring_changes import Leave, leave
+from agent.service.tokens import LOOPBACK
 from agent.shards import config_of, shard_of
 from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.proxy import Proxy
@@ -266,13 +266,10 @@ async def test_an_agent_uses_its_own_shards_where_another_one_has_them_too() -> 
             assert (status, said.get("refused")) == (200, None)
 
         # What the first agent receives if the second one's own process of shard 1 is down.
-        leave = Operation(
-            ("POST", "/v1/ring/leave"), LOOPBACK, second.name, {}, {"shard": None}, {}, b""
-        )
         config = config_of(load(first.config), 0)
         shards = Shards(config, config.ring.secret_file.read_bytes().split)
         with pytest.raises(Unavailable, match="cannot leave"):
-            await SHARD_CHANGE.ask(shards, 1, leave)
+            await leave.shard_call.ask(shards, 1, (LOOPBACK, second.name, Leave()))
         await shards.close()
         await Cli(second).says("ring", "leave")
         for shard in (0, 1):

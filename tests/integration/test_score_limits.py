@@ -3,12 +3,12 @@
 import aiohttp
 import pytest
 
-from agent.api import score_limits
 from agent.boards.definition import ScoreRange
 from agent.boards.windows.spec import WindowSpec
 from agent.projection import clamping
 from agent.ranks.reads import Cursor
 from agent.repair.redis_compare import WindowComparer, compare_keys
+from agent.service.boards import score_limits
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api_rig import page, running_api

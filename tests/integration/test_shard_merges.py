@@ -6,7 +6,8 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from agent.api import faulty, ring, ring_changes
+from agent.service.admin import faulty, ring, ring_changes
+from agent.service.dispatch import Missing
 from cluster.commands.ring import _confirmed
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
@@ -36,7 +37,7 @@ async def views(regions, session):  # noqa: F811
         documents = [(await ask(session, "GET", url))[1] for url in urls]
         parts[:] = [msgspec.convert(each, ring.RingAnswer) for each in documents]
         return (
-            len(known := lags(ring.show_ring.merge(IN_SHARD_0, parts))) == 5 and None not in known
+            len(known := lags(ring.merge_rings(IN_SHARD_0, None, parts))) == 5 and None not in known
         )
 
     await eventually(are_known, poll_s=0.1)
@@ -48,7 +49,7 @@ def lags(merged):
 
 
 async def test_lag_is_unknown_while_a_shard_is_unreachable(views):
-    merged = ring.show_ring.merge(IN_SHARD_0, [views[0], None])
+    merged = ring.merge_rings(IN_SHARD_0, None, [views[0], Missing.UNKNOWN])
     assert lags(merged) == [None] * 5
     assert [each.as_of for each in (merged.ranks, *merged.members)] == [None] * 3
     assert merged.unreachable_shards == [1]
@@ -59,7 +60,7 @@ async def test_lag_is_unknown_while_a_shard_is_unreachable(views):
 async def test_lag_is_unknown_while_a_shard_has_not_met_a_region(views):
     views[1].members = [each for each in views[1].members if each.name == "eu"]
     views[1].matrix = []
-    merged = ring.show_ring.merge(IN_SHARD_0, views)
+    merged = ring.merge_rings(IN_SHARD_0, None, views)
     assert [(each.name, each.lag_ms is None) for each in merged.members] == [
         ("eu", False),
         ("us", True),
@@ -72,7 +73,7 @@ async def test_progress_adds_up_over_shards(views):
         view.ranks.filled, view.ranks.to_fill = filled, 100
         view.leaving = ring.LeavingAnswer("draining", [ring.WaitAnswer("us", rows)])
     views[1].ranks.lag_ms = views[1].ranks.as_of = None
-    merged = ring.show_ring.merge(IN_SHARD_0, views)
+    merged = ring.merge_rings(IN_SHARD_0, None, views)
     assert (merged.ranks.filled, merged.ranks.to_fill, merged.ranks.lag_ms) == (100, 200, None)
     assert merged.leaving.waits_for == [ring.WaitAnswer("us", 7)]
 
@@ -90,13 +91,14 @@ async def test_a_removal_preview_lists_the_commits_of_every_shard(regions, views
     assert {each["incarnation"] for each in preview["holdings"]} == incarnations
 
     known = msgspec.convert(preview, ring_changes.AgentChangeAnswer)
-    assert "shard 1 does not know" in ring_changes.remove.merge(None, [known, None]).says[-1]
+    merged = ring_changes.merge_changes(None, None, [known, Missing.EMPTY])
+    assert "shard 1 does not know" in merged.says[-1]
 
 
 async def test_dismiss_lists_the_values_of_every_shard():
     values = [faulty.ImpossibleValue("cup", name, "up", (1, 0), "us", "us") for name in "ab"]
     parts = [faulty.DismissAnswer([value], dry_run=True) for value in values]
-    assert faulty.dismiss.merge(None, parts).dismissed == values
+    assert faulty.merge_dismissals(None, None, parts).dismissed == values
 
 
 async def test_only_the_members_shard_decides_a_discount(regions, session):  # noqa: F811

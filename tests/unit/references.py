@@ -103,9 +103,8 @@ def cli() -> Iterator[str]:
 def _access(route: Route) -> str:
     if route.scope is None:
         return "No token required."
-    all_boards = route.boards == "all" and "{board}" not in route.path
     scope = "`submit` or `write`" if route.scope == "submit" else f"`{route.scope}`"
-    return f"Scope: {scope}{' for all boards' if all_boards else ''}."
+    return f"Scope: {scope}{' for all boards' if route.needs_all_boards else ''}."
 
 
 def _parameter(query: Query) -> tuple[str, ...]:

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 import msgspec
 import pytest
 
-from agent.api.audit import answer_of, show_audit
 from agent.api.http.auth import _refusal
 from agent.api.http.bodies import JSON, MSGPACK, Decoder
 from agent.api.http.connections import _raise_descriptors
@@ -28,6 +27,7 @@ from agent.region.counts import Durations
 from agent.repair.audit import AuditState, Report
 from agent.replica.membership import Ring
 from agent.replica.state import State
+from agent.service.admin.audit import answer_of, merge_audits
 
 STATE = State("eu-1", 0xABC, 5, 3, 9, 0, {0xABC: 3, 0x63: 4}, {}, {}, Catalog(), Ring())
 
@@ -42,13 +42,12 @@ class Items(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def test_an_audit_of_all_shards_keeps_its_time_while_they_end_one_by_one() -> None:
-    assert show_audit.merge is not None
     for states in ("running", "running"), ("done", "running"), ("running", "done"):
         reports = [Report(AuditState(state), began_ms=ms) for ms, state in enumerate(states, 1)]
-        merged = show_audit.merge(None, [answer_of(report) for report in reports])
+        merged = merge_audits(None, None, [answer_of(report) for report in reports])
         assert merged.began_at == "1970-01-01T00:00:00.001Z"
     restarted = [Report(AuditState.DONE, began_ms=1), Report()]
-    assert show_audit.merge(None, [*map(answer_of, restarted)]).began_at is None
+    assert merge_audits(None, None, [*map(answer_of, restarted)]).began_at is None
 
 
 def test_a_position_survives_its_text() -> None:

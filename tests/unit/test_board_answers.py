@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.api.boards import WindowOfBoard, full, windows_of
 from agent.boards import definition_changes as change
 from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition, check
 from agent.crdt.cell import Row
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
+from agent.service.boards.descriptions import WindowOfBoard, full, windows_of
 
 NOW = "2026-11-30T13:05:00Z"
 SEASON = {

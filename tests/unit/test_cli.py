@@ -12,8 +12,8 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from agent.api.http.auth import Scope, read_tokens
 from agent.boards.definition import Order, Rule, Ties
+from agent.service.tokens import Scope, read_tokens
 from cluster.chaos import run
 from cluster.cli import main
 from cluster.commands import board, chaos, simulate

@@ -31,14 +31,14 @@ from tallyring.outbox import ENTRIES_MAX, Outbox
 from tallyring.regions import BACKOFF_MAX_S, Call, Region
 from tallyring.tally import NAMES_MAX, Tally
 
-from agent.api.answers import PageAnswer, RankedEntry
-from agent.api.bulk_reads import AmongAnswer
 from agent.api.http.openapi import codes_of
-from agent.api.ranks import MemberAnswer
 from agent.api.routes import ROUTES
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
 from agent.region.writing import EntryAnswer
+from agent.service.answers import PageAnswer, RankedEntry
+from agent.service.bulk_reads import AmongAnswer
+from agent.service.ranks import MemberAnswer
 from tests.waiting import eventually
 
 Requests = list[list[Entry]]

@@ -13,7 +13,6 @@ from typing import get_args, get_type_hints
 import msgspec
 import pytest
 
-from agent.api.http.auth import Scope, Token
 from agent.api.http.problem import problem_of
 from agent.boards.definition import Definition, Rule, ScoreRange, Ties
 from agent.boards.score_encoding import TICKS_MS, encoding_of
@@ -26,6 +25,7 @@ from agent.errors import Indefinite, OutOfRange, Unavailable
 from agent.gossip.incidents import AlarmName
 from agent.ranks import keys
 from agent.ranks.client import ACL_RULES
+from agent.service.tokens import Scope, Token
 from bench.__main__ import GROUPS
 from tests.unit import references
 from tests.unit.documents import ROOT, fences, page, pages, prose, rows, sections, ticked

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from agent.api.final_export import RowOrder
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.export_lines import RowLine
+from agent.service.finals.merging import RowOrder
 from cluster.commands.final_order import MergedOrder
 
 

@@ -108,7 +108,7 @@ def _with_integers(schema: Any) -> Any:
 
 def _operation(route: Route, schema_of: dict[str, Any]) -> dict[str, Any]:
     operation: dict[str, Any] = {
-        "operationId": route.handler.__name__,
+        "operationId": route.function.__name__,
         "summary": route.summary,
         "parameters": [
             *map(_path_part, _PATH_PART.findall(route.path)),

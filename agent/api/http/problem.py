@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import msgspec
 from aiohttp import web
 
-from agent.entry import Score
 from agent.errors import (
-    EntryError,
     Indefinite,
     MethodNotAllowed,
     NotFound,
@@ -20,8 +16,7 @@ from agent.errors import (
     TallyringError,
     Unauthorized,
 )
-
-DETAIL_CHARACTERS_MAX = 500  # a detail may quote what was sent; it never echoes a whole body
+from agent.service.answers import EntryProblem, PreviousRank, entry_problems, truncated
 
 _BY_STATUS = {
     400: ("malformed", "no_keys"),
@@ -60,24 +55,6 @@ _BY_STATUS = {
 }
 CODES = {code: status for status, codes in _BY_STATUS.items() for code in codes}
 """Every code of the public routes, and its status. Codes are stable: docs/reference/errors.md."""
-
-
-class EntryProblem(msgspec.Struct, omit_defaults=True):
-    """The error for one entry of a batch. `index` is its 0-based position in the request."""
-
-    index: int
-    code: str
-    detail: str
-    hint: str = ""
-
-
-class PreviousRank(msgspec.Struct):
-    """A member's rank in the previous window."""
-
-    window: str
-    rank: int
-    score: Score
-    total: int
 
 
 class Problem(msgspec.Struct):
@@ -136,14 +113,6 @@ def problem_of(error: Exception) -> Problem:
     return problem
 
 
-def entry_problems(errors: Iterable[EntryError]) -> list[EntryProblem]:
-    """Refused entries of a batch, as they are shown."""
-    return [
-        EntryProblem(error.index, error.code, _bounded(error.detail), error.hint)
-        for error in errors
-    ]
-
-
 def problem_response(error: Exception) -> web.Response:
     """The response to a request that ended in an error, with its headers."""
     problem = problem_of(error)
@@ -165,10 +134,4 @@ def problem_response(error: Exception) -> web.Response:
 
 def _problem(code: str, title: str, status: int, detail: str, hint: str) -> Problem:
     kind = f"urn:tallyring:problem:{code}"
-    return Problem(kind, title, status, _bounded(detail), code, definite=True, hint=hint)
-
-
-def _bounded(detail: str) -> str:
-    if len(detail) <= DETAIL_CHARACTERS_MAX:
-        return detail
-    return detail[:DETAIL_CHARACTERS_MAX] + "..."
+    return Problem(kind, title, status, truncated(detail), code, definite=True, hint=hint)

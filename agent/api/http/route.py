@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import re
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from inspect import getdoc
-from typing import Any, Literal, TypeAlias, get_type_hints
+from typing import Any, Literal, TypeAlias, get_args, get_type_hints
 from urllib.parse import parse_qsl
 
+import msgspec
 from aiohttp import web
 
-from agent.api.http.auth import LOOPBACK, Auth, Scope, Token
-from agent.boards.definition import COUNTERS
+from agent.api.http.auth import Auth
 from agent.errors import Malformed
+from agent.limits import REQUEST_BYTES_MAX
+from agent.service.dispatch import Action
+from agent.service.tokens import LOOPBACK, Access, Scope, Token
 
 QueryValue: TypeAlias = int | bool | str | None
 
@@ -24,6 +28,7 @@ class Query:
 
     `required`, and `least` as a string's length, appear only in the OpenAPI document.
     `resolve` maps a value to the name of the parameter that it sets, if that can be another one.
+    `numeric` matches the values of a string parameter that are passed on as integers.
     """
 
     name: str
@@ -34,11 +39,12 @@ class Query:
     greatest: int = 2**53 - 1
     resolve: Callable[[str], str] | None = None
     required: bool = False
+    numeric: re.Pattern[str] | None = None
 
     def parse(self, text: str) -> QueryValue:
         """The parameter's value; Malformed if it is not of its kind, or out of its bounds."""
         if self.kind == "string":
-            return text
+            return int(text) if self.numeric and self.numeric.fullmatch(text) else text
         if self.kind == "boolean":
             if text not in ("true", "false"):
                 raise Malformed(f"{self.name}: expected true or false, got {text[:40]!r}")
@@ -54,97 +60,93 @@ class Query:
 
 Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Takes the request as an `agent.api.call.Call`; returns the answer, or a whole response."""
-Boards: TypeAlias = Literal["all", "counters", "any"]
-
-DECLARED: dict[tuple[str, str], Route] = {}
-"""All routes that have a handler, by `Route.key`."""
 
 
 @dataclass(slots=True, eq=False)
 class Route:
-    """One method of one path; decorates the handler that serves it.
+    """Binds one method of one path to an action.
 
-    scope: what a token needs; None for routes that every client may call.
-    bodies: the types of which the body is one; none where there is no body.
-    codes: the errors that it has beside those that every route has.
-    answer: the type of the answer, by default what the handler returns; None where it is not JSON.
-    media: of an answer without a type.
-    streamed: another media type in which the answer is had as a stream; empty where there is none.
-    headers: the request headers that the handler reads beside Accept, each with its purpose.
-    statuses: those that come with the answer; of 304 only its head does.
-    boards: which boards a token must be for, where the path does not name the board: "all" for what
-        concerns the ring or every board, the default; "counters" for that board; "any" where the
-        handler checks each board that the request names, or shows nothing of a board.
-    shard: of a ring with shards, which one serves it: "any"; "member", that of the path's member;
-        "policy", the first one, whose definitions, bans and erasures the others copy;
-        "policy_copy", any shard, or the first one if the request has `after`; or "each".
-    merge: where each shard answers from its own data: makes one answer of the call and theirs, with
-        None for shards that have nothing to say.
-    lacking: codes of errors that say so, beside a `total` of 0.
+    The path's variables and the query parameters become the request's fields of the same names.
+
+    target: the action; or a handler, for what exists only in HTTP, such as probes and streams.
+    body: the request's field that receives the body. The body is optional if it has a default.
+    adapter: replaces the plain binding, to handle headers, unusual bodies or streams.
+    access: what a handler requires of a token; None if every client may call it.
+    bodies: the types of which the body is one, if the adapter decodes it.
+    codes: its errors, other than those that every route has.
+    answer: the type of the response, by default the target's result; None if it is not JSON.
+    media: of a response without a type.
+    streamed: another media type in which the response is streamed; empty if there is none.
+    headers: the request headers that it reads other than Accept, each with its purpose.
+    statuses: those of a successful response.
     url_caller: finds the caller of a URL that holds a token, given the services, the path's
         variable parts and the query; None where the route takes no such URLs.
     """
 
     method: Literal["GET", "PUT", "PATCH", "POST", "DELETE"]
     path: str
-    scope: Scope | None
-    bodies: tuple[Any, ...] = ()
-    body_required: bool = True
+    target: Action[Any, Any] | Handler
+    body: str = ""
+    body_bytes_max: int = REQUEST_BYTES_MAX
     query: tuple[Query, ...] = ()
     codes: tuple[str, ...] = ()
+    adapter: Handler | None = None
+    access: Access | None = None
+    bodies: tuple[Any, ...] = ()
     answer: Any = None
     media: str = "application/json"
     streamed: str = ""
     headers: tuple[tuple[str, str], ...] = ()
     statuses: tuple[int, ...] = (200,)
-    boards: Boards = "all"
-    shard: Literal["any", "member", "policy", "policy_copy", "each"] = "any"
-    merge: Callable[[Any, Sequence[Any]], Any] | None = None
-    lacking: tuple[str, ...] = ()
     url_caller: Callable[[Any, Mapping[str, str], str], Token] | None = None
-    handler: Handler = field(init=False)
+    body_required: bool = field(init=False, default=True)
+    action: Action[Any, Any] = field(init=False)
+    function: Callable[..., Any] = field(init=False)
 
-    def __call__(self, handler: Handler) -> Route:
-        """Serve the route with this handler."""
-        self.handler = handler
-        DECLARED[self.key] = self
-        returned = get_type_hints(handler)["return"]
-        if not issubclass(returned, web.StreamResponse):
+    def __post_init__(self) -> None:
+        """Derive the access rule and the types of body and response from the target."""
+        if isinstance(self.target, Action):
+            self.action, self.access = self.target, self.target.access
+            self.function, returned = self.target.function, self.target.result_type
+        else:
+            self.function = self.adapter = self.target
+            returned = get_type_hints(self.target)["return"]
+        if self.answer is None and not issubclass(returned, web.StreamResponse):
             self.answer = returned
-        return self
+        if self.body:
+            fields = msgspec.structs.fields(self.action.request_type)
+            (body,) = (each for each in fields if each.name == self.body)
+            self.bodies = get_args(body.type)[:1] or (body.type,)  # without `| None`
+            self.body_required = body.required
 
     @property
-    def key(self) -> tuple[str, str]:
-        """The method and the path template."""
-        return self.method, self.path
+    def scope(self) -> Scope | None:
+        """The scope that a token needs; None if every client may call the route."""
+        return None if self.access is None else self.access.scope
 
     @property
-    def changes_policy(self) -> bool:
-        """Whether the other shards have to copy what the handler changes."""
-        return self.shard == "policy" and self.method != "GET"
+    def needs_all_boards(self) -> bool:
+        """Whether it rejects every token that is restricted to some boards."""
+        return (
+            self.access is not None and self.access.boards == "all" and "{board}" not in self.path
+        )
 
     @property
     def summary(self) -> str:
-        """The first paragraph of the handler's docstring."""
-        return " ".join((self.handler.__doc__ or "").partition("\n\n")[0].split())
+        """The first paragraph of the target's docstring."""
+        return " ".join((self.function.__doc__ or "").partition("\n\n")[0].split())
 
     @property
     def description(self) -> str:
-        """The rest of the handler's docstring."""
-        return (getdoc(self.handler) or "").partition("\n\n")[2]
+        """The rest of the target's docstring."""
+        return (getdoc(self.function) or "").partition("\n\n")[2]
 
     def caller(self, auth: Auth, request: web.BaseRequest, parts: Mapping[str, str]) -> Token:
-        """The caller, if its token has the scope and is for the boards of the request."""
-        if self.scope is None:
+        """Authenticate and authorize a request, before its body is read."""
+        if self.access is None:
             return LOOPBACK
-        token = auth.caller(request, self.scope)
-        if token.boards != "*":
-            if "board" in parts:
-                token.check_board(parts["board"])
-            elif self.boards == "counters":
-                token.check_board(COUNTERS)
-            elif self.boards == "all":
-                token.check_all_boards()
+        token = auth.caller(request)
+        self.access.check(token, parts.get("board"))
         return token
 
     def check_body(self, request: web.BaseRequest) -> None:

@@ -1,0 +1,61 @@
+"""Adapters for rank reads: ETags, the page cache, and errors inside a batch."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from agent.api.call import Call
+from agent.api.http.bodies import JSON, answer_media, not_modified
+from agent.api.http.problem import problem_of
+from agent.api.page_cache import PAGE_ENTRIES_MAX, tag_of
+from agent.errors import Refused, drop_frames
+from agent.service.bulk_reads import ReadsAnswer
+from agent.service.dispatch import dispatch
+from agent.service.ranks import ShowTop, show_top
+
+
+async def cached_page(call: Call) -> web.Response:
+    """Serve a page with its ETag. Top-N pages in JSON go through the cache."""
+    query, request = call.query, call.request
+    if (
+        not query["offset"]
+        and query["limit"] <= PAGE_ENTRIES_MAX
+        and query["cursor"] is None
+        and query["after"] is None
+        and answer_media(request) is JSON
+        and "no-cache" not in request.headers.get("Cache-Control", "")
+    ):
+        return await _top_page(call)
+    page = await call.run(await call.bind())
+    headers = {"ETag": tag_of(page), "Cache-Control": "private, no-cache"}
+    if not_modified(request, headers["ETag"]):
+        return web.Response(status=304, headers=headers)
+    return call.answer(page, headers=headers)
+
+
+async def _top_page(call: Call) -> web.Response:
+    services, cache, query = call.services, call.frontend.top, call.query
+    board, window, limit = call.parts["board"], query["window"], query["limit"]
+    key = board, services.window(board, window).window.id, limit
+    state, now_ms = services.queue.state, services.now_ms()
+    cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
+    if cached is not None:
+        return cached
+    since = cache.since(state, board)
+    request = ShowTop(board=board, window=window, limit=limit, max_lag_ms=query["max_lag_ms"])
+    top = await dispatch(services, call.caller, show_top, request)
+    # Where another agent of the region projects, the lsn is one of its log.
+    is_current = top.lsn >= since or not services.projector.follows
+    keep = is_current and services.config.api.cache_top_pages
+    key = board, top.window, limit
+    return cache.answer(key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep)
+
+
+async def read_batch(call: Call) -> ReadsAnswer:
+    """Run a batch of reads, and replace each error with its problem document."""
+    answer: ReadsAnswer = await call.run(await call.bind())
+    for index, result in enumerate(answer.reads):
+        if isinstance(result, Refused):
+            answer.reads[index] = problem_of(result)
+            drop_frames(result)
+    return answer

@@ -1,0 +1,169 @@
+"""Actions that add, remove and list the actors of a member on a `distinct` board.
+
+An entry with `actor` and `present` has the same effect as the two writes here.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+import msgspec
+from msgspec import UNSET
+
+from agent.boards.catalog import Board
+from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased
+from agent.crdt import flag
+from agent.crdt.slot import Kind
+from agent.entry import Entry, name_bytes
+from agent.errors import Malformed
+from agent.limits import PAGE_DEFAULT
+from agent.region.consistency import AsOf
+from agent.service.answers import WindowAnswer, about
+from agent.service.dispatch import Context, action
+from agent.service.paging import MemberRead, PageCell, find_cells, read_page
+from agent.service.services import Services
+from agent.service.writes import WriteRequest, submit_one
+from agent.store.snapshot import SqliteSnapshot
+
+
+class ActorChange(msgspec.Struct):
+    """The result of adding or removing an actor.
+
+    `score` is the member's new actor count per window, and `rounded` abbreviates it for display
+    (12K). `late` lists closed windows that contain the event time.
+    """
+
+    board: str
+    member: str
+    actor: str
+    present: bool
+    score: dict[str, int]
+    rounded: dict[str, str]
+    late: list[str]
+    position: str
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+class ActorAnswer(WindowAnswer):
+    """Whether an actor is present in a window, or in any bucket of a sliding window."""
+
+    member: str
+    actor: str
+    present: bool
+
+
+class ActorsAnswer(WindowAnswer):
+    """A page of a member's actors, sorted bytewise by name."""
+
+    member: str
+    actors: list[str]
+    next: str | None
+
+
+class ChangeActor(WriteRequest):
+    """The actor to add or remove. `at` is the event time."""
+
+    board: str
+    member: str
+    actor: str
+    at: int | str | None = None
+
+
+@action("submit", writes=True, placement="member")
+async def put_actor(context: Context, request: ChangeActor) -> ActorChange:
+    """Add an actor to a member of a `distinct` board."""
+    return await _write(context.services, request, present=True)
+
+
+@action("submit", writes=True, placement="member")
+async def delete_actor(context: Context, request: ChangeActor) -> ActorChange:
+    """Remove an actor from a member of a `distinct` board."""
+    return await _write(context.services, request, present=False)
+
+
+async def _write(services: Services, request: ChangeActor, *, present: bool) -> ActorChange:
+    name = request.board
+    _check_distinct(services.queue.state.catalog.board(name))
+    entry = Entry(request.member, actor=request.actor, present=present, at=request.at)
+    submitted = await submit_one(services, request, name, entry)
+    (answer,) = submitted.answers
+    assert answer is not None, "without `partial`"
+    return ActorChange(
+        board=name,
+        member=entry.member,
+        actor=request.actor,
+        present=present,
+        score=cast("dict[str, int]", answer.score),
+        rounded={} if answer.rounded is UNSET else answer.rounded,
+        late=[] if answer.late is UNSET else answer.late,
+        position=submitted.position,
+        **submitted.fresh._asdict(),
+    )
+
+
+class ShowActor(MemberRead):
+    """The actor to look up."""
+
+    actor: str
+
+
+@action("read", placement="member")
+async def show_actor(context: Context, request: ShowActor) -> ActorAnswer:
+    """Check whether an actor is present."""
+    actor = actor_bytes(request.actor)
+    placed, member, spaces, fresh = find_cells(context.services, request, _check_distinct, actor)
+    slot = actor_slot(actor)
+
+    def read(snapshot: SqliteSnapshot) -> bool:
+        cells = (snapshot.cell((space, member, slot)) for space in spaces)
+        return any(cell is not None and flag.is_on(cell[0].value) for cell in cells)
+
+    present = await context.services.readers.read(read)
+    return ActorAnswer(
+        **about(placed, fresh),
+        member=request.member,
+        actor=request.actor,
+        present=present,
+    )
+
+
+class ListActors(MemberRead):
+    """A page of a member's actors."""
+
+    cursor: str | None = None
+    limit: int = PAGE_DEFAULT
+
+
+@action("read", placement="member")
+async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
+    """List a member's actors.
+
+    Erased actors are omitted but still count toward the score.
+    """
+    placed, member, spaces, fresh = find_cells(context.services, request, _check_distinct)
+    cursor, limit = request.cursor, request.limit
+    start = b"" if cursor is None else name_bytes(cursor, "cursor")
+
+    def shown(cell: PageCell) -> bool:
+        return flag.is_on(cell.value) and not is_erased(cell.name)
+
+    page = await context.services.readers.read(
+        lambda snapshot: read_page(snapshot, spaces, member, Kind.FLAG, start, limit, shown)
+    )
+    return ActorsAnswer(
+        **about(placed, fresh),
+        member=request.member,
+        actors=[cell.name.decode(errors="replace") for cell in page.cells],
+        next=None if page.next is None else page.next.decode(errors="replace"),
+    )
+
+
+def _check_distinct(board: Board) -> None:
+    assert board.definition is not None
+    rule = board.definition.scoring
+    if not rule.keeps_actors:
+        raise Malformed(
+            f"board: {board.name!r} uses rule {rule.name!r}; only 'distinct' boards store actors",
+            hint="write to this board with POST .../entries",
+        )

@@ -1,0 +1,1 @@
+"""Actions for operators: ring status and membership, audits, rebuilds and repairs."""

@@ -1,0 +1,203 @@
+"""Alarms: conditions that an operator has to correct, with what to do.
+
+An alarm has a name, and a sentence that says what is wrong and then what to do. It is raised while
+the condition lasts. An incident, which can't be undone, is reported for a day. To add an alarm: its
+name in `AlarmName` (agent/gossip/incidents.py), its sentence in `alarms`, a row in
+docs/operations/monitoring.md.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import get_args
+
+from agent.boards.due_marks import closed_early
+from agent.entry import rfc3339
+from agent.gossip.incidents import AlarmName
+from agent.projection.memory import Memory
+from agent.region.overload import Reads
+from agent.replica.corrections import agents_ignoring_adjustments
+from agent.service.admin.capacity import capacity_alarms
+from agent.service.services import Services
+from agent.store.private import exposed
+from agent.tls import tls_of
+
+EARLY_SHOWN = 5  # boards that an alarm names
+
+
+def alarms(services: Services) -> list[tuple[AlarmName, str]]:
+    """The alarms that are raised now, as (name, sentence)."""
+    incidents = services.peers.incidents.recent() + services.counts.incidents.recent()
+    return [*_conditions(services).items(), *incidents]
+
+
+def raised(services: Services) -> dict[AlarmName, bool]:
+    """Whether each alarm is raised now."""
+    names = {name for name, _ in alarms(services)}
+    return {name: name in names for name in get_args(AlarmName)}
+
+
+def _conditions(services: Services) -> dict[AlarmName, str]:
+    sentences = region_alarms(services) | services.peers.alarms
+    if "fork" in services.queue.refusing_clients:
+        fork = services.queue.refusing_clients["fork"]()
+        sentences["fork"] = f"writes are rejected: {fork.detail}; {fork.hint}"
+    diverged = [link.name for link in services.peers.status() if link.has_diverged]
+    if diverged:
+        sentences["diverged"] = (
+            f"data has diverged between this agent and {', '.join(diverged)} despite identical"
+            " writes; run 'tallyring audit' to list the differences"
+        )
+    sentences |= _of_clock(services) | _of_ring(services)
+    redis_off_ms = services.projector.server_clock.off_ms
+    if redis_off_ms:
+        sentences["redis_clock"] = (
+            f"the Redis clock is {_apart(redis_off_ms)} this agent's; correct the inaccurate clock"
+        )
+    aside = services.queue.state.aside.values()
+    if aside:
+        senders = ", ".join(sorted({each.peer or "an agent" for each in aside}))
+        sentences["impossible"] = (
+            f"{senders} sent {len(aside)} invalid values, which were quarantined. Upgrade, repair"
+            " or remove the sender, then run 'tallyring ring dismiss'"
+        )
+    config = services.config
+    files = exposed((config.ring.secret_file, config.auth.tokens_file, config.tls.key_file))
+    if files:
+        sentences["exposed"] = (
+            f"credentials in {' and '.join(map(str, files))} are world-readable; run chmod 600"
+        )
+    if problem := services.tokens.file_problem():
+        sentences["tokens_file"] = problem
+    if problem := tls_of(config.tls).problem():
+        sentences["tls"] = problem
+    finals = services.certifier.status()
+    if finals.disagreeing:
+        sentences["finals_differ"] = (
+            f"agents disagree on the standings of {finals.disagreeing} closed windows; run"
+            " 'tallyring audit' to list the differences"
+        )
+    if finals.conflicts:
+        sentences["final_conflict"] = (
+            f"{finals.conflicts} windows have conflicting certificates, or a certificate that"
+            " omits an agent with entries; run 'tallyring certify --revise' for each window named"
+            " in a finals_conflict log event"
+        )
+    return sentences
+
+
+def region_alarms(services: Services) -> dict[AlarmName, str]:
+    """What is wrong with this region's service, in sentences that name it: peers show them, too."""
+    sentences: dict[AlarmName, str] = {}
+    name, region = services.config.name, services.config.agent.region
+    who = name if name == region else f"{name} in {region}"
+    refusal = next(iter(services.queue.refusing.values()), None)
+    if refusal is not None:
+        refused = refusal()
+        sentences["writes"] = f"{who} rejects writes: {refused.detail}; {refused.hint}"
+    if services.projector.outage:
+        status = services.projector.status()
+        as_of_ms = status.as_of.get(services.config.agent.region)
+        since = "" if as_of_ms is None else f", ranks are as of {rfc3339(as_of_ms)}"
+        sentences["ranks"] = (
+            f"{who} cannot write to Redis{since}; entries are still accepted: {status.error}"
+        )
+    elif error := services.ranks.sets.health.error:
+        sentences["ranks"] = f"{who} cannot read ranks; entries are still accepted: {error}"
+    overload = services.overload
+    if overload.gives_way(Reads.FRIENDS):
+        sentences["overload"] = (
+            f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
+            " shedding rank reads; entries are still accepted. Add shards or machines"
+        )
+    sentences.update(services.projector.alarms().items())
+    return sentences | capacity_alarms(services, who) | _of_memory(services.projector.memory, who)
+
+
+def _of_ring(services: Services) -> dict[AlarmName, str]:
+    sentences: dict[AlarmName, str] = {}
+    peers, config = services.peers, services.config
+    names = [peer.name for peer in peers.others()]
+    if names and config.advertises_wildcard:
+        sentences["advertise_missing"] = (
+            f"this agent advertises {config.advertise}, which peers on other machines cannot"
+            " reach; set ring.advertise and restart"
+        )
+    seeds = [
+        url
+        for url in peers.awaited_seeds()
+        if url in peers.links and peers.links[url].state != "ok"
+    ]
+    if seeds:
+        sentences["seeds_unreachable"] = (
+            f"no peer has responded at {', '.join(seeds)}, so final standings are not certified;"
+            " restore connectivity, or remove obsolete URLs from ring.seeds and restart"
+        )
+    if outdated := agents_ignoring_adjustments(services.queue.state):
+        sentences["corrections_ignored"] = (
+            f"corrected, imported or discounted scores are wrong on {', '.join(outdated)}; upgrade"
+            " each of these agents, then run 'tallyring audit --repair' on it"
+        )
+    mismatches = [
+        f"{name} ({', '.join(zones)})"
+        for name, (_, zones) in sorted(peers.differing_zones.items())
+        if zones and name in names
+    ]
+    if mismatches:
+        sentences["tzdata_differs"] = (
+            f"time zone rules differ between this agent and {', '.join(mismatches)}, so entries"
+            " can count in different windows; install the same tzdata package on every agent and"
+            " restart"
+        )
+    return sentences
+
+
+def _of_clock(services: Services) -> dict[AlarmName, str]:
+    sentences: dict[AlarmName, str] = {}
+    clock, others = services.peers.clock, [each.name for each in services.peers.others()]
+    off_ms = 0 if services.clock is not None else clock.off_ms
+    if off_ms:
+        sentences["clock_off"] = (
+            f"this machine's clock is {_apart(off_ms)} its peers' clocks. Until it is corrected,"
+            " this agent uses their time and closes no windows"
+        )
+    elif services.clock is None and clock.differs_ms(others):
+        sentences["clock_off"] = (
+            f"the clock of {others[0]} is {_apart(clock.differs_ms(others))} this machine's, and"
+            " there is no third agent to break the tie. No windows are closed until the"
+            " inaccurate clock is corrected"
+        )
+    state = services.queue.state
+    now_ms = services.board_now_ms()
+    early = closed_early(state.catalog, state.marks, state.ring.names(), now_ms)
+    if early:
+        shown = [f"{name!r} until {rfc3339(ms)}" for name, ms in islice(early.items(), EARLY_SHOWN)]
+        more = f" and {len(early) - len(shown)} more boards" if len(early) > len(shown) else ""
+        sentences["closed_early"] = (
+            "a fast clock prematurely closed windows or idempotency keys of board"
+            f" {', '.join(shown)}{more}; entries are rejected until then. 'tallyring board reset"
+            " BOARD' reopens the board but clears its scores"
+        )
+    return sentences
+
+
+def _of_memory(memory: Memory, who: str) -> dict[AlarmName, str]:
+    sentences: dict[AlarmName, str] = {}
+    if memory.evicts:
+        sentences["redis_evicts"] = (
+            f"the Redis of {who} can evict ranks because its maxmemory-policy is"
+            f" {memory.policy!r}; set it to 'noeviction'"
+        )
+    if waiting := memory.waiting():
+        sentences["redis_full"] = (
+            f"the Redis of {who} is out of memory: {len(waiting)} windows are unavailable,"
+            f" including {waiting[0][0]!r}; increase maxmemory (currently {memory.limit_bytes:,}"
+            " bytes)"
+        )
+    return sentences
+
+
+def _apart(ms: int) -> str:
+    seconds = round(abs(ms) / 1000)
+    long = f"{seconds / 86_400:.0f} days" if seconds > 86_400 else f"{seconds:,} s"
+    return f"{long} {'ahead of' if ms > 0 else 'behind'}"

@@ -1,0 +1,117 @@
+"""Result types that several actions share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.catalog import BoardWindow
+from agent.crdt.total import NEVER_MS
+from agent.entry import Score, rfc3339
+from agent.errors import EntryError
+from agent.region.consistency import AsOf, Freshness
+
+DETAIL_CHARACTERS_MAX = 500  # a detail may quote what was sent; it never echoes a whole body
+
+Answer = TypeVar("Answer", bound=msgspec.Struct)
+
+
+class _Fresh(msgspec.Struct, kw_only=True):
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+class WindowAnswer(_Fresh):
+    """An answer about a window, and how fresh it is."""
+
+    board: str
+    window: str
+
+
+def about(placed: BoardWindow, fresh: Freshness) -> dict[str, Any]:
+    """The fields of a `WindowAnswer`."""
+    return {"board": placed.board.name, "window": placed.window.id, **fresh._asdict()}
+
+
+class RankedEntry(msgspec.Struct):
+    """A member and its 1-based rank.
+
+    `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
+    abbreviates the score for display (12K). `clamped` is present if the score is at the limit of
+    what Redis can store and the true score, which may lie beyond it, is unavailable.
+    """
+
+    rank: int
+    member: str
+    score: Score
+    reached_at: str | None
+    data: Any = None
+    rounded: str | UnsetType = UNSET
+    clamped: bool | UnsetType = UNSET
+
+
+class PageAnswer(WindowAnswer):
+    """A page of ranked members, best first.
+
+    `window` is the window ID, `total` its member count, and `offset` the number of members before
+    this page. Pass `next` or `previous` as `cursor` to fetch the adjacent page, even while ranks
+    change. They are null at the ends of the list.
+    """
+
+    offset: int
+    total: int
+    entries: list[RankedEntry]
+    next: str | None
+    previous: str | None
+
+
+def time_text(ms: int | None) -> str | None:
+    """A time as answers show it; null if there is none."""
+    return None if ms is None or ms == NEVER_MS else rfc3339(ms)
+
+
+def answer_from(kind: type[Answer], status: object, /, **others: Any) -> Answer:
+    """Make an answer from a status object: equal names, except for those in `others`."""
+    same = {
+        name: getattr(status, name)
+        for name in kind.__struct_fields__
+        if name not in others and hasattr(status, name)
+    }
+    given = {name: value for name, value in (same | others).items() if value is not UNSET}
+    return msgspec.convert(given, kind, from_attributes=True)
+
+
+class EntryProblem(msgspec.Struct, omit_defaults=True):
+    """The error for one entry of a batch. `index` is its 0-based position in the request."""
+
+    index: int
+    code: str
+    detail: str
+    hint: str = ""
+
+
+class PreviousRank(msgspec.Struct):
+    """A member's rank in the previous window."""
+
+    window: str
+    rank: int
+    score: Score
+    total: int
+
+
+def entry_problems(errors: Iterable[EntryError]) -> list[EntryProblem]:
+    """Refused entries of a batch, as they are shown."""
+    return [
+        EntryProblem(error.index, error.code, truncated(error.detail), error.hint)
+        for error in errors
+    ]
+
+
+def truncated(detail: str) -> str:
+    """Limit the length of an error's detail."""
+    if len(detail) <= DETAIL_CHARACTERS_MAX:
+        return detail
+    return detail[:DETAIL_CHARACTERS_MAX] + "..."

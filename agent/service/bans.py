@@ -1,0 +1,323 @@
+"""Actions that ban members from one board or all, lift bans and list them.
+
+A ban wins over any score, in every region, whatever arrives later; how: agent/boards/bans.py.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.bans import EVERYWHERE, Ban, ban_key, ban_of, bans_in, history_of
+from agent.crdt.slot import Kind
+from agent.crdt.space import BANS_SPACE
+from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
+from agent.errors import Malformed, OutOfRange, TooLarge
+from agent.limits import HISTORY_BANS_MAX, PAGE_DEFAULT, TIME_MS_MAX
+from agent.replica.moderation import LiftBan, SetBan
+from agent.replica.state import State
+from agent.service.answers import time_text
+from agent.service.dispatch import Context, ReadAfter, Request, action
+from agent.service.erasures import BANS, cell_counts
+from agent.service.paging import check_open
+from agent.service.services import Services
+from agent.store.commit_queue import Receipt
+from agent.store.snapshot import SqliteSnapshot
+
+REASON_CHARACTERS_MAX = 500
+REASON_BYTES_MAX = 900  # of UTF-8: it shares a cell's 1,024 bytes with who and when
+BY_CHARACTERS_MAX = 24  # of a token's name, at most 96 bytes
+PAGE_CELLS_MAX = 20_000  # read for one page of the list
+
+
+class _Set(msgspec.Struct, kw_only=True):
+    at: str
+    by: str
+    until: str | None
+    reason: str
+
+
+def _set_as(ban: Ban) -> dict[str, Any]:
+    """The last change of a ban: its time, who made it and why, and when the ban ends."""
+    until = time_text(ban.until_ms)
+    return {"at": rfc3339(ban.at_ms), "by": ban.by, "until": until, "reason": ban.reason}
+
+
+class BanChange(_Set):
+    """An event in a ban's history.
+
+    `banned` is true if the ban was set and false if it was lifted. `by` is the token's name.
+    """
+
+    banned: bool
+
+
+class BanAnswer(msgspec.Struct):
+    """A member's ban status. `board` is null for a global ban.
+
+    `hidden` is true if this ban or a global ban hides the member. `until`, `reason`, `by` and `at`
+    describe the latest change and are null if there is none. `history` lists retained changes,
+    newest first. PUT and DELETE responses include `changed` and `position`. PUT responses also
+    include `scored`: whether the member has data on this board (on any board for a global ban).
+    """
+
+    board: str | None
+    member: str
+    banned: bool
+    hidden: bool
+    until: str | None
+    reason: str | None
+    by: str | None
+    at: str | None
+    history: list[BanChange]
+    changed: bool | UnsetType = UNSET
+    position: str | UnsetType = UNSET
+    scored: bool | UnsetType = UNSET
+
+
+class ListedBan(_Set):
+    """An active ban. `board` is null for a global ban."""
+
+    member: str
+    board: str | None
+
+
+class BansAnswer(msgspec.Struct):
+    """A page of active bans, sorted by member. A member's bans are never split across pages."""
+
+    bans: list[ListedBan]
+    next: str | None
+
+
+class BanRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Ban parameters.
+
+    `until` is the expiry time as RFC 3339 or Unix milliseconds. Omit it for an indefinite ban.
+    """
+
+    until: Time | None = None
+    reason: Annotated[str, msgspec.Meta(extra_json_schema={"maxLength": REASON_CHARACTERS_MAX})] = (
+        ""
+    )
+
+
+class PutGlobalBan(Request):
+    """A ban from all boards."""
+
+    member: str
+    terms: BanRequest = msgspec.field(default_factory=BanRequest)
+
+
+class PutBan(PutGlobalBan, kw_only=True):
+    """A ban from one board."""
+
+    board: str
+
+
+@action("admin", writes=True, placement="policy")
+async def put_ban(context: Context, request: PutBan) -> BanAnswer:
+    """Ban a member from a board, or update the ban."""
+    board = request.board
+    context.services.queue.state.catalog.board(board)
+    return await _set(context, request, board)
+
+
+@action("admin", writes=True, placement="policy")
+async def put_ban_everywhere(context: Context, request: PutGlobalBan) -> BanAnswer:
+    """Ban a member from all boards, or update the global ban."""
+    return await _set(context, request, EVERYWHERE)
+
+
+class DeleteGlobalBan(Request):
+    """The global ban to lift."""
+
+    member: str
+    reason: str | None = None
+
+
+class DeleteBan(DeleteGlobalBan, kw_only=True):
+    """The ban to lift on one board."""
+
+    board: str
+
+
+@action("admin", writes=True, placement="policy")
+async def delete_ban(context: Context, request: DeleteBan) -> BanAnswer:
+    """Lift a member's ban on a board."""
+    await _check_board(context.services, request.board, request.member)
+    return await _lift(context, request, request.board)
+
+
+@action("admin", writes=True, placement="policy")
+async def delete_ban_everywhere(context: Context, request: DeleteGlobalBan) -> BanAnswer:
+    """Lift a member's global ban."""
+    return await _lift(context, request, EVERYWHERE)
+
+
+class ShowBan(Request):
+    """A member and a board."""
+
+    board: str
+    member: str
+
+
+@action("admin")
+async def show_ban(context: Context, request: ShowBan) -> BanAnswer:
+    """Get a member's ban status and history on a board."""
+    await _check_board(context.services, request.board, request.member)
+    return await _show(context.services, request.member, request.board)
+
+
+class ShowGlobalBan(Request):
+    """The member whose global ban to show."""
+
+    member: str
+
+
+@action("admin", boards="any")
+async def show_ban_everywhere(context: Context, request: ShowGlobalBan) -> BanAnswer:
+    """Get a member's global ban status and history."""
+    return await _show(context.services, request.member, EVERYWHERE)
+
+
+async def _check_board(services: Services, board: str, member: str) -> None:
+    """Reject an unknown board, unless the member has a ban there."""
+    catalog, key = services.queue.state.catalog, ban_key(name_bytes(member), board)
+    if "\0" in board or not await services.readers.read(lambda at: at.values_of([key])):
+        catalog.board(board)
+
+
+async def _set(context: Context, request: PutGlobalBan, board: str) -> BanAnswer:
+    member = name_bytes(request.member)
+    until_ms = _until_ms(request.terms.until, context.services.board_now_ms())
+    reason = checked_reason(request.terms.reason)
+    cells = await cell_counts(context.services, member)
+    scored = board in cells or (board == EVERYWHERE and bool(cells.keys() - {BANS}))
+    operation = SetBan(member, board, until_ms, reason, context.caller.name[:BY_CHARACTERS_MAX])
+    receipt = await context.services.queue.submit(operation)
+    return await _changed(context.services, request.member, board, receipt, scored)
+
+
+async def _lift(context: Context, request: DeleteGlobalBan, board: str) -> BanAnswer:
+    member = name_bytes(request.member)
+    check_open(context.services.queue.state, member)
+    reason = checked_reason(request.reason or "")
+    operation = LiftBan(member, board, reason, context.caller.name[:BY_CHARACTERS_MAX])
+    receipt = await context.services.queue.submit(operation)
+    return await _changed(context.services, request.member, board, receipt)
+
+
+async def _changed(
+    services: Services, name: str, board: str, receipt: Receipt, scored: bool | UnsetType = UNSET
+) -> BanAnswer:
+    answer = await _status(services, name, board, receipt.state)
+    answer.changed = bool(receipt.changed)
+    answer.position, answer.scored = services.position(receipt.state), scored
+    return answer
+
+
+async def _show(services: Services, name: str, board: str) -> BanAnswer:
+    state = services.queue.state
+    check_open(state, name_bytes(name))
+    return await _status(services, name, board, state)
+
+
+async def _status(services: Services, name: str, board: str, state: State) -> BanAnswer:
+    """The ban and its history, as stored."""
+    member = name_bytes(name)
+    start = bytes([Kind.FLAG]) + board.encode() + b"\0"
+    most = HISTORY_BANS_MAX * max(1, len(state.ring.agents))
+    boards = {ban_key(member, each): each for each in (board, EVERYWHERE)}
+    values, slots = await services.readers.read(
+        lambda at: (at.values_of(boards), at.slots_from(BANS_SPACE, member, start, b"", most))
+    )
+    standing = {boards[key]: ban_of(boards[key], value) for key, value in values.items()}
+    ban = standing.get(board)
+    hiding = [each for each in (ban, standing.get(EVERYWHERE)) if each is not None and each.on]
+    return BanAnswer(
+        board=board or None,
+        member=name,
+        banned=ban is not None and ban.on,
+        hidden=bool(hiding),
+        **(dict.fromkeys(_Set.__struct_fields__) if ban is None else _set_as(ban)),
+        history=[BanChange(each.on, **_set_as(each)) for each in history_of(slots, board)],
+    )
+
+
+class ListBans(ReadAfter):
+    """A page of bans, optionally only those that apply to `board` or to `member`."""
+
+    board: str | None = None
+    member: str | None = None
+    cursor: str | None = None
+    limit: int = PAGE_DEFAULT
+
+
+@action("admin", boards="any", placement="policy_copy")
+async def list_bans(context: Context, request: ListBans) -> BansAnswer:
+    """List active bans."""
+    board, cursor = request.board, request.cursor
+    start = b"" if cursor is None else name_bytes(cursor, "cursor")
+    limit = request.limit
+    state = context.services.queue.state
+
+    def shown(member: bytes, ban: Ban) -> bool:
+        if state.erased.closed(member):
+            return False
+        return ban.board == EVERYWHERE or (
+            context.caller.allows(ban.board) if board is None else ban.board == board
+        )
+
+    if request.member is not None:
+        name = name_bytes(request.member)
+        bans = await context.services.readers.read(lambda snapshot: snapshot.bans_of(name))
+        return BansAnswer([_listed(name, ban) for ban in bans if shown(name, ban)], None)
+
+    def read(snapshot: SqliteSnapshot) -> BansAnswer:
+        answer, member, cells_read = BansAnswer([], None), start, 0
+        while members := snapshot.members_after(BANS_SPACE, member, 1_000):
+            for member, slots in members:
+                cells_read += len(slots)
+                answer.bans += [_listed(member, b) for b in bans_in(slots) if shown(member, b)]
+                if len(answer.bans) >= limit or cells_read >= PAGE_CELLS_MAX:
+                    answer.next = member.decode(errors="replace")
+                    return answer
+        return answer
+
+    return await context.services.readers.read(read)
+
+
+def _listed(member: bytes, ban: Ban) -> ListedBan:
+    return ListedBan(member.decode(errors="replace"), ban.board or None, **_set_as(ban))
+
+
+def _until_ms(until: int | float | str | None, now_ms: int) -> int | None:
+    """The end of a ban, in ms since 1970; refuses what is no time, or not in the future."""
+    if until is None:
+        return None
+    check_not_seconds(until, now_ms, "until")
+    ms = time_ms(until, TIME_MS_MAX, "until")
+    if ms <= now_ms:
+        raise OutOfRange(
+            "out_of_range",
+            f"until: {rfc3339(ms)} is not in the future (agent time is {rfc3339(now_ms)})",
+            hint="omit `until` for an indefinite ban",
+        )
+    return ms
+
+
+def checked_reason(reason: str) -> str:
+    """The reason, if it is short enough (else TooLarge) and can be encoded (else Malformed)."""
+    try:
+        size = len(reason.encode())
+    except UnicodeEncodeError:
+        raise Malformed("reason: not valid Unicode (an unpaired surrogate)") from None
+    if len(reason) > REASON_CHARACTERS_MAX:
+        raise TooLarge(
+            f"reason: {len(reason)} characters exceed the limit of {REASON_CHARACTERS_MAX}"
+        )
+    if size > REASON_BYTES_MAX:
+        raise TooLarge(f"reason: {size} bytes of UTF-8 exceed the limit of {REASON_BYTES_MAX}")
+    return reason

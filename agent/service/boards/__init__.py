@@ -1,0 +1,1 @@
+"""Actions that define, preview and describe boards."""

@@ -1,0 +1,220 @@
+"""Describes a board to callers, with its defaults applied and its current windows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.catalog import Board
+from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
+from agent.boards.score_format import Column
+from agent.boards.windows.series import Weekday
+from agent.boards.windows.spec import WindowSpec, duration_text, series_of
+from agent.entry import Score, rfc3339
+from agent.service.answers import answer_from, time_text
+
+
+class FullWindow(msgspec.Struct):
+    """A window definition with defaults applied. Fields that do not apply are null.
+
+    `certify` is present for windows that end, and enables certified final standings. `week_start`
+    and `reset_hour` are present unless they are Monday and midnight, and `certify_after` if it is
+    set.
+    """
+
+    name: str
+    zone: str
+    grace: str | None
+    keep: str | None
+    start: str | None
+    end: str | None
+    certify: bool | UnsetType = UNSET
+    week_start: Weekday | UnsetType = UNSET
+    reset_hour: int | UnsetType = UNSET
+    certify_after: str | UnsetType = UNSET
+
+
+class FullDefinition(msgspec.Struct):
+    """A board definition with defaults applied. It is valid as a request body."""
+
+    rule: Rule
+    order: Order
+    grow_only: bool
+    ties: Ties
+    windows: list[FullWindow]
+    score: ScoreRange | None
+    rate: Rate | None
+    results: Results | None
+    key_retention: str | None
+    half_life: str | None
+    min_entries: int | UnsetType = UNSET
+    decimals: int | UnsetType = UNSET
+    columns: list[Column] | UnsetType = UNSET
+    best_of: int | UnsetType = UNSET
+
+
+class EffectiveRange(msgspec.Struct):
+    """The allowed scores, declared or by default; per column on a board with columns."""
+
+    min: Score
+    max: Score
+
+
+class WindowOfBoard(msgspec.Struct):
+    """A window's tie resolution and its current period.
+
+    `tick_ms` is the resolution of tie-breaking times, and `b` is the number of bits reserved for
+    them (null and 0 if ties do not depend on time). To decode Redis scores, use the `b` in the
+    set's meta hash, which is lower if totals have outgrown the score range.
+
+    `window`, `start` and `end` describe the open period and are null if none is open. `next_reset`
+    is when the next period opens or the last one ends. For `all`, the three times are null.
+    """
+
+    name: str
+    tick_ms: int | None
+    b: int
+    window: str | None
+    start: str | None
+    end: str | None
+    next_reset: str | None
+
+
+class OverruledDefinition(msgspec.Struct):
+    """A definition that was overruled by a concurrent definition from another agent.
+
+    `generation` is the generation it was written in. `members` is the member count of its largest
+    recent window, in that generation or the current one, capped at 10,001 per shard. Windows with
+    the same rule, order and zone in the winning definition keep all their entries.
+    """
+
+    agent: str
+    generation: int
+    version: int
+    definition: FullDefinition
+    members: int
+
+
+class FieldChange(msgspec.Struct):
+    """A changed definition field with its old and new values."""
+
+    field: str
+    before: Any
+    after: Any
+
+
+class BoardAnswer(msgspec.Struct):
+    """An active board.
+
+    `generation` increases with each reset, and `version` with each change within a generation.
+    `written_by` is the agent that accepted the last change (null for a built-in board). `score` is
+    the effective score range. `windows` follows the order of the definition.
+
+    Reading a single board also returns `overruled`. Defining or resetting one also returns
+    `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
+    definition was modified.
+    """
+
+    board: str
+    definition: FullDefinition
+    generation: int
+    version: int
+    written_by: str | None
+    score: EffectiveRange
+    windows: list[WindowOfBoard]
+    overruled: list[OverruledDefinition] | UnsetType = UNSET
+    changed: bool | UnsetType = UNSET
+    created: bool | UnsetType = UNSET
+    changes: list[FieldChange] | UnsetType = UNSET
+    preview: bool | UnsetType = UNSET
+
+
+def describe(board: Board, now_ms: int) -> BoardAnswer:
+    """Describe an active board, with the windows that are open at `now_ms`."""
+    assert board.definition is not None
+    return answer_from(
+        BoardAnswer,
+        board,
+        board=board.name,
+        definition=full(board.definition),
+        written_by=board.agent or None,
+        score=_effective_range(board.definition),
+        windows=windows_of(board, now_ms),
+        overruled=UNSET,
+    )
+
+
+def _effective_range(definition: Definition) -> EffectiveRange:
+    if columns := definition.columns:
+        return EffectiveRange(
+            {column.name: column.min for column in columns},
+            {column.name: column.max for column in columns},
+        )
+    return EffectiveRange(*map(definition.score_format.show, definition.score_range()))
+
+
+def full(definition: Definition) -> FullDefinition:
+    """A definition with its defaults filled in."""
+    remembers = "key_retention" in definition.scoring.options
+    return answer_from(
+        FullDefinition,
+        definition,
+        ties=definition.tie_order,
+        windows=[_full_window(spec) for spec in definition.windows],
+        key_retention=duration_text(definition.key_retention_ms) if remembers else None,
+        min_entries=definition.min_entries or 1
+        if "min_entries" in definition.scoring.options
+        else UNSET,
+        decimals=definition.decimals or UNSET,
+        columns=definition.columns or UNSET,
+        best_of=definition.best_of or UNSET,
+    )
+
+
+def _full_window(spec: WindowSpec) -> FullWindow:
+    grace = keep = None
+    certify: bool | UnsetType = UNSET
+    if not spec.endless and not spec.slides:
+        series = series_of(spec)
+        assert series.keep_ms is not None
+        grace, keep = duration_text(series.grace_ms), duration_text(series.keep_ms)
+        certify = spec.certify
+    return FullWindow(
+        spec.name,
+        spec.zone,
+        grace,
+        keep,
+        spec.start,
+        spec.end,
+        certify,
+        spec.week_start or UNSET,
+        spec.reset_hour or UNSET,
+        spec.certify_after or UNSET,
+    )
+
+
+def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:
+    """The windows of a board as they are at a time, in the definition's order."""
+    windows = []
+    for name in board.window_names():
+        placed = board.place(board.resolve(name, now_ms))
+        window, encoding, next_ms, is_open = placed.window, placed.encoding, None, True
+        if placed.slides or placed.ends:
+            next_ms = next((ms for ms in (window.start_ms, window.end_ms) if ms > now_ms), None)
+        if placed.ends:  # there are seasons before their beginning and after their end
+            is_open = placed.counted.opens_ms <= window.start_ms <= now_ms < window.end_ms
+        has_end = is_open and next_ms is not None
+        windows.append(
+            WindowOfBoard(
+                name=name,
+                tick_ms=encoding.tick_ms if encoding.b else None,
+                b=encoding.b,
+                window=window.id if is_open else None,
+                start=rfc3339(window.start_ms) if has_end else None,
+                end=rfc3339(window.end_ms) if has_end else None,
+                next_reset=time_text(next_ms),
+            )
+        )
+    return windows

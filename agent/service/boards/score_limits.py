@@ -1,0 +1,123 @@
+"""Rejects a board definition under which Redis could no longer rank an existing score."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+
+import msgspec
+
+from agent.boards.catalog import Board, BoardWindow
+from agent.boards.definition import Definition
+from agent.boards.rules.base import Slots
+from agent.errors import Conflict
+from agent.limits import SCORE_MAX
+from agent.projection.expected import intact_after
+from agent.region.shard_client import ShardCall
+from agent.service.services import Services
+from agent.store.snapshot import SqliteSnapshot
+
+PAGE_CELLS = 20_000  # per call, so that a large board neither holds a reader nor times out
+
+
+class Scan(msgspec.Struct):
+    """A search of one window, after a member, for a score with `limit < |score| <= old_limit`."""
+
+    definition: Definition
+    spaces: list[bytes]
+    limit: int
+    old_limit: int
+    after: bytes = b""
+
+
+class ScanPage(msgspec.Struct):
+    """A matching score, or the member to continue after; neither at the end."""
+
+    score: int | None = None
+    last: bytes | None = None
+
+
+SHARD_SPACES: ShardCall[bytes, list[bytes]] = ShardCall("series_spaces", bytes, list[bytes])
+SHARD_SCAN: ShardCall[Scan, ScanPage] = ShardCall("score_limit", Scan, ScanPage)
+
+
+async def check_scores_fit(services: Services, old: Board, new: Board) -> None:
+    """Check the scores of all shards, banned members included, where the limit would fall.
+
+    Raises:
+        Conflict: (`board_conflict`) a score that is exact now would be clamped.
+        Unavailable: a shard can't be reached.
+    """
+    for placed, old_limit in _narrowed(old, new, services.board_now_ms()):
+        shards = range(services.shards.count)
+        await asyncio.gather(*(_check_shard(services, each, placed, old_limit) for each in shards))
+
+
+def _narrowed(old: Board, new: Board, now_ms: int) -> Iterator[tuple[BoardWindow, int]]:
+    """One window of each existing series whose score limit falls, with the present limit."""
+    prefixes = {counted.prefix for counted in old.counted}
+    for name in new.window_names():
+        placed, old_limit = new.place(new.resolve(name, now_ms)), SCORE_MAX
+        if name in old.window_names():
+            old_limit = old.place(old.resolve(name, now_ms)).encoding.score_limit
+        if placed.counted.prefix in prefixes and placed.encoding.score_limit < old_limit:
+            yield placed, old_limit
+
+
+async def _check_shard(services: Services, shard: int, placed: BoardWindow, old_limit: int) -> None:
+    shards, limit = services.shards, placed.encoding.score_limit
+    list_spaces: Callable[[bytes], Awaitable[list[bytes]]] = partial(_spaces_here, services)
+    scan_page: Callable[[Scan], Awaitable[ScanPage]] = partial(_scan_here, services)
+    if shard != shards.own:
+        list_spaces = partial(SHARD_SPACES.ask, shards, shard)
+        scan_page = partial(SHARD_SCAN.ask, shards, shard)
+    if placed.slides:
+        windows = {placed.window.id: placed.spaces(services.board_now_ms())}
+    else:
+        prefix = placed.counted.prefix
+        windows = {each.removeprefix(prefix).decode(): [each] for each in await list_spaces(prefix)}
+    for window, spaces in windows.items():
+        page = ScanPage(last=b"")
+        while page.last is not None:
+            page = await scan_page(Scan(placed.definition, spaces, limit, old_limit, page.last))
+        if page.score is not None:
+            show = placed.definition.score_format.show
+            raise Conflict(
+                "board_conflict",
+                f"score: window {window!r} has a score of {show(page.score)}, but the new"
+                f" definition can only rank scores within +-{show(limit)}",
+                hint="widen score.min and score.max, use ties 'shared' or 'member', or reset the"
+                " board with the new definition",
+            )
+
+
+@SHARD_SPACES
+async def _spaces_here(services: Services, prefix: bytes) -> list[bytes]:
+    return await services.readers.read(lambda snapshot: snapshot.spaces_of(prefix))
+
+
+@SHARD_SCAN
+async def _scan_here(services: Services, scan: Scan) -> ScanPage:
+    return await services.readers.read(partial(_scan, scan=scan))
+
+
+def _scan(snapshot: SqliteSnapshot, scan: Scan) -> ScanPage:
+    cells_max = max(1, PAGE_CELLS // len(scan.spaces))
+    pages = [intact_after(snapshot, space, scan.after, cells_max) for space in scan.spaces]
+    # Members are complete only as far as every bucket of a sliding window has been read.
+    last = min((page[-1][0] for page in pages if page), default=None)
+    if last is None:
+        return ScanPage()
+    members: defaultdict[bytes, list[Slots]] = defaultdict(list)
+    for page in pages:
+        for member, slots in page:
+            if member <= last:
+                members[member].append(slots)
+    rule = scan.definition.scoring
+    for buckets in members.values():
+        standing = rule.standing_of(rule.pooled(buckets) if len(pages) > 1 else buckets[0])
+        if standing is not None and scan.limit < abs(standing.score) <= scan.old_limit:
+            return ScanPage(score=standing.score)
+    return ScanPage(last=last)

@@ -1,0 +1,156 @@
+"""Actions that set and remove a member's score."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from agent.boards.catalog import Board
+from agent.boards.rules.base import Standing
+from agent.entry import (
+    Entry,
+    KeyText,
+    Score,
+    Time,
+    given_time,
+    key_bytes,
+    name_bytes,
+    rfc3339,
+    time_ms,
+)
+from agent.errors import Forbidden, Malformed
+from agent.limits import MEMBER_BYTES_MAX
+from agent.region.consistency import AsOf
+from agent.replica.corrections import Correct
+from agent.replica.operation import Corrected
+from agent.service.dispatch import Context, Request, action
+
+
+class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
+    """A member's new score, and the reason that `explain` shows.
+
+    Corrections are ordered by `at`, then by `key`; send the same values in every retry. Without
+    them, the correction follows all others that the agent knows.
+    """
+
+    score: Score
+    reason: Annotated[
+        str, msgspec.Meta(min_length=1, extra_json_schema={"maxLength": MEMBER_BYTES_MAX})
+    ]
+    at: Time | None = None
+    key: KeyText | None = None
+
+
+class CorrectionAnswer(msgspec.Struct):
+    """The member's score per window before (`previous`) and after a correction; null for none.
+
+    `changed` is false if this correction or a later one was already known. `skipped` lists the
+    board's sliding windows, which corrections never change.
+    """
+
+    board: str
+    member: str
+    changed: bool
+    at: str
+    previous: dict[str, Score | None]
+    score: dict[str, Score | None]
+    skipped: list[str]
+    position: str
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+class CorrectionRequest(Request, kw_only=True):
+    """The score to correct, by default in every applicable window. `preview` stores nothing."""
+
+    board: str
+    member: str
+    window: str | None = None
+    preview: bool = False
+
+
+class RemoveScore(CorrectionRequest):
+    """The score to remove. `at` and `key` order the removal, as in `ScoreCorrection`."""
+
+    at: int | str | None = None
+    key: str | None = None
+    reason: str | None = None
+
+
+@action("write", writes=True, placement="member")
+async def remove_score(context: Context, request: RemoveScore) -> CorrectionAnswer:
+    """Remove a member's score from a `sum`, `best` or `latest` board. Later entries count again.
+
+    On a grow-only board this requires the `admin` scope.
+    """
+    board = context.services.queue.state.catalog.board(request.board)
+    if board.scoring.settings.grow_only and "admin" not in context.caller.scopes:
+        raise Forbidden(f"board {board.name!r} only grows; removing a score requires scope 'admin'")
+    entry = Entry(request.member, at=request.at, key=request.key)
+    return await _correct(context, request, entry, request.reason or "")
+
+
+class SetScore(CorrectionRequest):
+    """A member's new score."""
+
+    correction: ScoreCorrection
+
+
+@action("admin", writes=True, placement="member")
+async def set_score(context: Context, request: SetScore) -> CorrectionAnswer:
+    """Set a member's score on a `sum`, `best` or `latest` board."""
+    correction = request.correction
+    entry = Entry(request.member, score=correction.score, at=correction.at, key=correction.key)
+    return await _correct(context, request, entry, correction.reason)
+
+
+async def _correct(
+    context: Context, request: CorrectionRequest, entry: Entry, reason: str
+) -> CorrectionAnswer:
+    services = context.services
+    board = services.queue.state.catalog.board(request.board)
+    at_ms, key = _order(entry, services.board_now_ms())
+    if reason:
+        name_bytes(reason, "reason")
+    member, window = name_bytes(entry.member), request.window
+    by = context.caller.name
+    correction = Correct(
+        board.name, member, entry.score, window, at_ms, key, reason, by, request.preview
+    )
+    receipt = await services.queue.submit(correction)
+    outcome = receipt.answer
+    assert isinstance(outcome, Corrected)
+    return CorrectionAnswer(
+        board=board.name,
+        member=entry.member,
+        changed=outcome.changed,
+        at=rfc3339(outcome.at_ms),
+        previous=_scores(board, outcome.previous),
+        score=_scores(board, outcome.current),
+        skipped=[sliding.name for sliding in board.slidings],
+        position=services.position(receipt.state),
+        **services.freshness.of(receipt.state)._asdict(),
+    )
+
+
+def _order(entry: Entry, now_ms: int) -> tuple[int | None, bytes]:
+    """Validate the time and key that order a correction."""
+    at, key = given_time(entry), b"" if entry.key is None else key_bytes(entry.key)
+    if b"\0" in key:
+        raise Malformed("must not contain a NUL character", field="key")
+    if key and at is None:
+        raise Malformed(
+            "missing; a correction with a `key` requires its time",
+            field="at",
+            hint="send the same `at` in every retry, or use a UUIDv7 or ULID as the key",
+        )
+    return None if at is None else time_ms(at, now_ms), key
+
+
+def _scores(board: Board, standings: Mapping[str, Standing | None]) -> dict[str, Score | None]:
+    return {
+        window: None if standing is None else board.scoring.format.show(standing.score)
+        for window, standing in standings.items()
+    }

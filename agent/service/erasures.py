@@ -1,0 +1,214 @@
+"""Actions that permanently erase a name in every region, and report the progress."""
+
+from __future__ import annotations
+
+import asyncio
+from secrets import token_bytes
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.erasures import KEY_BYTES, PURGED, id_of
+from agent.crdt.cell import Value
+from agent.crdt.fingerprint import is_value
+from agent.crdt.slot import Kind, name_of
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE, decode_space, is_own
+from agent.entry import name_bytes, rfc3339
+from agent.errors import NotFound, Refused
+from agent.region.shard_client import ShardCall
+from agent.replica.moderation import Erase
+from agent.replica.state import State
+from agent.service.answers import time_text
+from agent.service.dispatch import Context, Request, action
+from agent.service.services import Services
+from agent.store.snapshot import SqliteSnapshot
+
+CELLS_COUNTED_MAX = 10_001  # of a board: a count beyond this says "many", and stays cheap
+BANS = "~bans"
+
+
+class ErasureConfirmation(msgspec.Struct):
+    """An agent's confirmation that it deleted the data. `confirmed_at` is null while pending."""
+
+    agent: str
+    region: str | None
+    confirmed_at: str | None
+
+
+class ErasureAnswer(msgspec.Struct):
+    """An erasure receipt.
+
+    `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
+    every agent has confirmed. `purged` is true once the name is in no file of any agent.
+
+    DELETE responses include `changed`, which is false if the member was already erased.
+    A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
+    An actual erasure adds `scored`: whether this agent had data for the member.
+    """
+
+    member: str
+    erased_at: str | None
+    complete: bool
+    confirmations: list[ErasureConfirmation]
+    purged: bool = False
+    changed: bool | UnsetType = UNSET
+    dry_run: bool | UnsetType = UNSET
+    cells: dict[str, int] | UnsetType = UNSET
+    scored: bool | UnsetType = UNSET
+
+
+SHARD_CELLS: ShardCall[bytes, dict[str, int]] = ShardCall("cells", bytes, dict[str, int])
+SHARD_RECEIPTS: ShardCall[bytes, ErasureAnswer] = ShardCall("receipt", bytes, ErasureAnswer)
+
+
+class EraseMember(Request):
+    """The name to erase."""
+
+    member: str
+    dry_run: bool = False
+
+
+@action("admin", writes=True, placement="policy")
+async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
+    """Erase a member in every region and permanently block its name."""
+    services, name = context.services, request.member
+    member = name_bytes(name)
+    cells = await cell_counts(services, member)
+    if request.dry_run:
+        answer = await _of_all_shards(services, await receipt_of(services, name))
+        answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
+        return answer
+    receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
+    answer = await _of_all_shards(services, await receipt_of(services, name))
+    answer.changed, answer.dry_run, answer.scored = (
+        bool(receipt.changed),
+        False,
+        bool(cells.keys() - {BANS}),
+    )
+    return answer
+
+
+class ShowErasure(Request):
+    """The erased name."""
+
+    member: str
+
+
+@action("admin", placement="policy")
+async def show_erasure(context: Context, request: ShowErasure) -> ErasureAnswer:
+    """Get the status of an erasure."""
+    name, state = request.member, context.services.queue.state
+    if not state.erased.closed(name_bytes(name)):
+        raise NotFound(
+            "not_erased",
+            f"member: this agent has no record that {name[:80]!r} was erased",
+            hint="DELETE /v1/members/{member} erases a member permanently",
+        )
+    return await _of_all_shards(context.services, await receipt_of(context.services, name))
+
+
+@SHARD_RECEIPTS
+async def _receipt(services: Services, member: bytes) -> ErasureAnswer:
+    """The receipt of the agents that serve this shard; without a tombstone none has confirmed."""
+    return await receipt_of(services, member.decode())
+
+
+async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureAnswer:
+    """A receipt with the agents of all shards: each has confirmed once all its shards have.
+
+    Of a shard that can't be reached nothing is known: then it is not complete.
+    """
+    shards, member = services.shards, name_bytes(receipt.member)
+    asked = (SHARD_RECEIPTS.ask(shards, shard, member) for shard in shards.others)
+    merged = {each.agent: each for each in receipt.confirmations}
+    for part in await asyncio.gather(*asked, return_exceptions=True):
+        if isinstance(part, Refused):
+            receipt.complete = receipt.purged = False
+            continue
+        if isinstance(part, BaseException):
+            raise part
+        receipt.complete = receipt.complete and part.complete
+        receipt.purged = receipt.purged and part.purged
+        for each in part.confirmations:
+            known = merged.setdefault(each.agent, each)
+            times = known.confirmed_at, each.confirmed_at
+            known.confirmed_at = max(filter(None, times)) if all(times) else None
+    receipt.confirmations = [merged[agent] for agent in sorted(merged)]
+    return receipt
+
+
+async def receipt_of(services: Services, name: str) -> ErasureAnswer:
+    """The receipt of an erasure in this shard; before it, which agents would have to confirm.
+
+    Once all had confirmed, the name was dropped from the tombstone: agents that came later never
+    had anything of it and are not listed. A shard that was down may get the tombstone from shard 0
+    without the name, so there each agent has to confirm.
+    """
+    member_name = name_bytes(name)
+
+    def read(snapshot: SqliteSnapshot) -> tuple[State, list[list[tuple[bytes, Value]]]]:
+        ids = sorted(id_of(member_name, key) for key in snapshot.state.erased.keys)
+        ids = [*filter(snapshot.state.erased.has, ids)]
+        return snapshot.state, [snapshot.slots_of(ERASED_SPACE, id_) for id_ in ids]
+
+    state, tombstones = await services.readers.read(read)  # several if regions made a key each
+    cells = [cell for cell in (tombstones or [[]])[0] if is_value(cell[1])]
+    tombstone = next((value for slot, value in cells if slot[0] == Kind.ERASURE), None)
+    confirmed = {name_of(slot): value[1] for slot, value in cells if slot[0] == Kind.ACK}
+    dropped = tombstone is not None and tombstone[0] > 1
+    over = dropped and services.shards.count == 1
+    waiting = [] if over else state.ring.names()
+    confirmations = []
+    for agent in sorted({*confirmed, *waiting}):
+        member, at_ms = state.ring.agents.get(agent), confirmed.get(agent)
+        confirmations.append(
+            ErasureConfirmation(
+                agent=agent,
+                region=None if member is None else member.region,
+                confirmed_at=time_text(at_ms),
+            )
+        )
+    complete = over or (tombstone is not None and all(agent in confirmed for agent in waiting))
+    erased_at = None if tombstone is None else rfc3339(tombstone[1])
+    purged = dropped and all(
+        {name_of(slot) for slot, value in slots if slot[0] == Kind.ACK and value[0] == PURGED}
+        >= set(state.ring.names())
+        for slots in tombstones
+    )
+    return ErasureAnswer(name, erased_at, complete, confirmations, purged)
+
+
+async def cell_counts(services: Services, member: bytes) -> dict[str, int]:
+    """How many cells a member has, by board, in its shard."""
+    shard = services.shards.of(member.decode())
+    if shard != services.shards.own:
+        return await SHARD_CELLS.ask(services.shards, shard, member)
+    return await count_cells(services, member)
+
+
+@SHARD_CELLS
+async def count_cells(services: Services, member: bytes) -> dict[str, int]:
+    """How many cells a member has in this shard."""
+    return await services.readers.read(lambda snapshot: cells_in(snapshot, member))
+
+
+def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
+    """Count the cells of a member by board, each up to a limit.
+
+    `~bans`, which no board is called, counts what is kept of its bans. What it did to others as
+    their actor is not cells_read for: that can't be found by name.
+    """
+    counts: dict[str, int] = {}
+    for space in snapshot.spaces():
+        if is_own(space) and space != BANS_SPACE:
+            continue
+        decoded = decode_space(space)
+        if decoded is None:
+            continue
+        board = BANS if space == BANS_SPACE else decoded.board
+        left = CELLS_COUNTED_MAX - counts.get(board, 0)
+        if left > 0:
+            cells = len(snapshot.slots_from(space, member, b"", b"", left))
+            if cells:
+                counts[board] = counts.get(board, 0) + cells
+    return counts

@@ -1,0 +1,400 @@
+"""Explanations: everything behind one member's score and rank, by region.
+
+An explanation has the cells with what each adds, the idempotency keys, bans, the other windows, the
+agents that may still take entries, the tie, and what Redis holds. Long lists are cut, and say how
+much is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+
+from agent.boards.bans import Ban
+from agent.boards.catalog import Board, BoardWindow
+from agent.boards.rules.base import Part, Standing
+from agent.boards.score_format import ScoreFormat
+from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
+from agent.boards.windows.series import KEYS
+from agent.crdt.adjustment import ADJUSTMENT_KINDS
+from agent.crdt.cell import Row, Value
+from agent.crdt.slot import Kind
+from agent.crdt.space import decode_space
+from agent.entry import Score, rfc3339
+from agent.errors import Unavailable
+from agent.projection.expected import read_standings
+from agent.ranks.reads import View
+from agent.replica.state import State
+from agent.service.answers import WindowAnswer, about, answer_from, time_text
+from agent.service.dispatch import Context, action
+from agent.service.paging import MemberCells, MemberRead, find_cells
+from agent.service.services import Services
+from agent.store.snapshot import SqliteSnapshot
+
+PARTS_MAX = 200  # listed; `more` counts the rest
+CELLS_MAX = 20_000  # of the member in one window: read to be explained
+KEYS_AROUND_MS = 3_600_000  # records stand by the time of their entries, in buckets
+READS_MAX = 3  # at file and Redis, until they are of one moment
+
+
+class WriterPart(msgspec.Struct):
+    """A cell that contributes to the score.
+
+    `agent` and `region` identify the writer and are null if unknown. `amount` is null for cells
+    with no contribution of their own, such as sketch registers and retracted results. The kinds
+    `set`, `removed` and `imported` are adjustments; a correction may have a `reason`, and `by`, the
+    name of the token that made it.
+    """
+
+    kind: str
+    region: str | None
+    agent: str | None
+    incarnation: str | None
+    amount: Score | None
+    at: str | None
+    name: str | None
+    reason: str | msgspec.UnsetType = msgspec.UNSET
+    by: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class KeyPart(msgspec.Struct):
+    """An accepted idempotency key.
+
+    `taken_out` is true if the amount was subtracted because the key was counted elsewhere first.
+    """
+
+    key: str
+    at: str
+    region: str | None
+    agent: str | None
+    amount: Score
+    taken_out: bool
+
+
+class BanPart(msgspec.Struct):
+    """An active ban. `board` is null for a global ban."""
+
+    board: str | None
+    until: str | None
+    reason: str
+    by: str
+    since: str
+
+
+class WindowPart(msgspec.Struct):
+    """The member's score in another window of the board, or null if it has none."""
+
+    window: str
+    score: Score | None
+
+
+class TiePart(msgspec.Struct):
+    """How the score and tie-breaker are encoded in Redis: `composite` = score x 2^b + tie.
+
+    `tick` is the time the score was reached, in units of `tick_ms` since `epoch_ms`. It is null if
+    ties are not broken by time.
+    """
+
+    ties: str
+    order: str
+    b: int
+    epoch_ms: int
+    tick_ms: int
+    tick: int | None
+    composite: int
+
+
+class RedisPart(msgspec.Struct):
+    """The member's state in Redis.
+
+    `agrees` is true if it matches the database, and `settling` if an update is pending. `problem`
+    is set if Redis could not be read.
+    """
+
+    composite: int | None
+    rank: int | None
+    total: int | None
+    lsn: int | None
+    agrees: bool
+    settling: bool
+    problem: str | None
+
+
+class ExplainAnswer(WindowAnswer):
+    """A breakdown of a member's score and rank.
+
+    `why` is the reason the member is unranked; it is null if the member is ranked or the reason is
+    unknown because Redis is unavailable. `sums` totals the parts by kind; on additive boards these
+    add up to the score. `more` counts items omitted from `parts` and `keys`. `open_at` lists the
+    agents that may still accept entries for the window.
+    """
+
+    generation: int
+    version: int
+    rule: str
+    member: str
+    ranked: bool
+    why: str | None
+    score: Score | None
+    reached_at: str | None
+    parts: list[WriterPart]
+    sums: dict[str, Score]
+    keys: list[KeyPart]
+    more: dict[str, int]
+    bans: list[BanPart]
+    windows: list[WindowPart]
+    open_at: list[str]
+    tie: TiePart | None
+    redis: RedisPart
+    lsn: int
+
+
+class _Read(NamedTuple):
+    """A member's data in a window, read from one snapshot."""
+
+    lsn: int
+    standing: Standing | None
+    parts: list[Part]
+    keys: list[Keyed]
+    windows: list[tuple[str, int | None]]
+    cells: int
+
+
+@action("read", placement="member")
+async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
+    """Explain a member's score and rank, by region."""
+    services, cells = context.services, find_cells(context.services, request)
+    placed, name = cells.placed, cells.member
+    state, board = services.queue.state, placed.board
+    read, view, problem = await _read_both(services, cells)
+    standing, entry = read.standing, None if view is None else view.member
+    hidden = state.bans.hides(name, board.name)
+    bans = await services.readers.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
+    counted = standing or (entry if placed.computed else None)
+    more = {
+        what: len(items) - PARTS_MAX
+        for what, items in (("parts", read.parts), ("keys", read.keys))
+        if len(items) > PARTS_MAX
+    }
+    if read.cells >= CELLS_MAX:
+        more["cells"] = 1
+    scores, amounts = placed.definition.score_format, placed.definition.entry_format
+    return ExplainAnswer(
+        **about(placed, cells.fresh),
+        generation=board.generation,
+        version=board.version,
+        rule=placed.definition.rule,
+        member=request.member,
+        ranked=entry is not None,
+        why=None if entry is not None else _why(state, placed, read, view, hidden=hidden),
+        score=None if counted is None else scores.show(counted.score),
+        reached_at=None if standing is None else time_text(standing.reached_ms),
+        parts=[_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
+        sums=_sums(read.parts, amounts),
+        keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
+        more=more,
+        bans=_bans(bans, board.name),
+        windows=[WindowPart(id_, scores.show_optional(score)) for id_, score in read.windows],
+        open_at=_open_at(state, placed),
+        tie=None if standing is None else _tie(placed, standing),
+        redis=_redis(placed, read, view, problem, hidden=hidden),
+        lsn=read.lsn,
+    )
+
+
+async def _read_both(
+    services: Services, cells: MemberCells
+) -> tuple[_Read, View | None, str | None]:
+    """Read SQLite and Redis, if possible at the same log position."""
+    reads_left = READS_MAX
+    while True:
+        read = await services.readers.read(partial(_read, cells=cells))
+        try:
+            view = await services.ranks.member(cells.placed, cells.member.decode(), 0)
+        except Unavailable as error:
+            return read, None, f"{error.detail} ({error.code})"
+        reads_left -= 1
+        if view.lsn == read.lsn or not reads_left:
+            return read, view, None
+
+
+def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
+    placed, name = cells.placed, cells.member
+    rule = placed.board.scoring
+    rows: list[Row] = []
+    for space in cells.spaces:
+        rows += snapshot.rows_of_member(space, name, CELLS_MAX)
+    if placed.slides:
+        rows = [row for row in rows if row.slot[0] not in ADJUSTMENT_KINDS]
+    parts = rule.parts(rows)
+    keys: list[Keyed] = []
+    if rule.counts_by_agent:
+        records = _facts(snapshot, placed, name)
+        compensations = {row.slot for row in rows if row.slot[0] == Kind.COMPENSATION}
+        for space in cells.spaces:
+            keys += keyed_of(space, placed.board.name, records, compensations, rule.amount)
+    standing = None if placed.computed else read_standings(snapshot, placed, [name])[0]
+    windows = [
+        (other.window.id, _score(snapshot, other, name))
+        for other in islice(_kept(snapshot, placed.board), PARTS_MAX)
+        if other.window.id != placed.window.id
+    ]
+    return _Read(snapshot.newest_lsn, standing, parts, keys, windows, len(rows))
+
+
+def _facts(snapshot: SqliteSnapshot, placed: BoardWindow, name: bytes) -> list[tuple[bytes, Value]]:
+    """The member's idempotency records from the time of a window."""
+    start_ms = placed.window.start_ms - KEYS_AROUND_MS
+    end_ms = placed.window.end_ms + KEYS_AROUND_MS
+    records: list[tuple[bytes, Value]] = []
+    for space in snapshot.spaces_of(keys_series(placed.board.name, placed.board.generation)):
+        decoded = decode_space(space)
+        bucket = None if decoded is None else KEYS.window(decoded.window)
+        if bucket is not None and bucket.start_ms < end_ms and bucket.end_ms > start_ms:
+            record = bytes([Kind.RECORD])
+            records += snapshot.slots_from(space, name, record, b"", CELLS_MAX - len(records))
+        if len(records) >= CELLS_MAX:
+            break
+    return records
+
+
+def _kept(snapshot: SqliteSnapshot, board: Board) -> Iterable[BoardWindow]:
+    for counted in board.counted:
+        for space in snapshot.spaces_of(counted.prefix) if counted.shown else ():
+            window = counted.series.window(
+                space.removeprefix(counted.prefix).decode(errors="replace")
+            )
+            if window is not None:
+                yield board.place(window)
+
+
+def _score(snapshot: SqliteSnapshot, placed: BoardWindow, name: bytes) -> int | None:
+    if placed.board.scoring.sketched:
+        return None
+    (standing,) = read_standings(snapshot, placed, [name])
+    return None if standing is None else standing.score
+
+
+def _why(
+    state: State, placed: BoardWindow, read: _Read, view: View | None, *, hidden: bool
+) -> str | None:
+    if hidden:
+        return "the member is banned"
+    if state.marks.collects(placed.space):
+        return "the window has expired"
+    if read.standing is None and not read.parts:
+        return "the member has no entry in this window"
+    if read.standing is None and any(part.kind == "removed" for part in read.parts):
+        return "the member's score was removed"
+    if read.standing is None and placed.board.scoring.unranked:
+        return placed.board.scoring.unranked
+    return None if view is None else "the score has not reached Redis yet"
+
+
+def _sums(parts: Sequence[Part], amounts: ScoreFormat) -> dict[str, Score]:
+    sums: dict[str, int] = {}
+    for part in parts:
+        if part.amount is not None:
+            sums[part.kind] = sums.get(part.kind, 0) + part.amount
+    return {kind: _amount(kind, total, amounts) for kind, total in sums.items()}
+
+
+def _amount(kind: str, stored: int, amounts: ScoreFormat) -> Score:
+    return stored if kind == "entries" else amounts.show(stored)  # a mean's count is not scaled
+
+
+def _writer(state: State, inc: int | None) -> tuple[str | None, str | None]:
+    """(region, agent) of an incarnation."""
+    agent = None if inc is None else state.ring.agent_of.get(inc)
+    member = None if agent is None else state.ring.agents.get(agent)
+    return None if member is None else member.region, agent
+
+
+def _part(state: State, part: Part, amounts: ScoreFormat) -> WriterPart:
+    return WriterPart(
+        part.kind,
+        *_writer(state, part.inc),
+        None if part.inc is None else f"{part.inc:x}",
+        None if part.amount is None else _amount(part.kind, part.amount, amounts),
+        time_text(part.at_ms),
+        part.name,
+        part.reason or msgspec.UNSET,
+        part.by or msgspec.UNSET,
+    )
+
+
+def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
+    return KeyPart(
+        keyed.key,
+        rfc3339(keyed.at_ms),
+        *_writer(state, keyed.inc),
+        amounts.show(keyed.amount),
+        keyed.voided,
+    )
+
+
+def _bans(bans: list[Ban], board: str) -> list[BanPart]:
+    return [
+        BanPart(
+            ban.board or None,
+            time_text(ban.until_ms),
+            ban.reason,
+            ban.by,
+            rfc3339(ban.at_ms),
+        )
+        for ban in bans
+        if ban.board in ("", board)
+    ]
+
+
+def _open_at(state: State, placed: BoardWindow) -> list[str]:
+    series, window = placed.counted.marks, placed.window.id
+    return sorted(
+        agent.name
+        for agent in state.ring.active()
+        if not (placed.ends and state.marks.closed_by(agent.name, series, window))
+    )
+
+
+def _tie(placed: BoardWindow, standing: Standing) -> TiePart:
+    encoding = placed.encoding
+    composite = encoding.composite(standing.score, standing.reached_ms)
+    reached = encoding.reached_ms_of(composite)
+    return answer_from(
+        TiePart,
+        encoding,
+        order="low" if encoding.low else "high",
+        tick=None if reached is None else (reached - encoding.epoch_ms) // encoding.tick_ms,
+        composite=composite,
+    )
+
+
+def _redis(
+    placed: BoardWindow,
+    read: _Read,
+    view: View | None,
+    problem: str | None,
+    *,
+    hidden: bool,
+) -> RedisPart:
+    if view is None:
+        return RedisPart(None, None, None, None, agrees=False, settling=False, problem=problem)
+    entry, standing = view.member, read.standing
+    expected = None
+    if standing is not None and not hidden:
+        expected = placed.encoding.composite(standing.score, standing.reached_ms)
+    held = None if entry is None else entry.composite
+    agrees = placed.computed or held == expected
+    return RedisPart(
+        composite=held,
+        rank=None if entry is None else entry.rank,
+        total=view.total,
+        lsn=view.lsn,
+        agrees=agrees,
+        settling=not agrees and view.lsn != read.lsn,
+        problem=None,
+    )

@@ -1,0 +1,1 @@
+"""Actions that read, export and override the final standings of a window."""

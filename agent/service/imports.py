@@ -1,0 +1,166 @@
+"""Actions that import current scores and dated results."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from agent.entry import Data, Entry, KeyText, Name, Score, Time
+from agent.limits import BATCH_ENTRIES_MAX
+from agent.region.consistency import AsOf
+from agent.region.importing import ImportRows, import_rows
+from agent.replica.corrections import adjustable_board
+from agent.replica.imports import results_board
+from agent.service.answers import EntryProblem, entry_problems
+from agent.service.dispatch import Context, Request, action
+from agent.service.writes import leave_data
+
+_Rows = msgspec.Meta(min_length=1, max_length=BATCH_ENTRIES_MAX)
+
+
+class ImportedScore(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """A member's current score. `at` is when it was reached; an undated score counts as oldest.
+
+    `best` and `latest` boards store `data` with the score.
+    """
+
+    member: Name
+    score: Score
+    at: Time | None = None
+    data: Data = None
+
+
+class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """A dated result. `key` is required on boards that keep results."""
+
+    member: Name
+    score: Score
+    at: Time
+    key: KeyText | None = None
+    data: Data = None
+
+
+class ScoreImport(msgspec.Struct, forbid_unknown_fields=True):
+    """A batch of current scores."""
+
+    entries: Annotated[list[ImportedScore], _Rows]
+
+
+class ResultImport(msgspec.Struct, forbid_unknown_fields=True):
+    """A batch of dated results."""
+
+    entries: Annotated[list[ImportedResult], _Rows]
+
+
+class ImportSummary(msgspec.Struct):
+    """The outcome of an import or its dry run.
+
+    Each row is `imported`, `unchanged` (already stored), `superseded` (a correction, or a better or
+    newer score, wins) or listed in `refused`. `closed` counts the results dated in each closed
+    window, which they did not change. `window` is null for results.
+
+    `repeats_live` lists the indexes of rows that equal a member's total and time in a `sum` window
+    where it has entries. Such rows come from an export of that window, and importing them without
+    `replace` counts the entries twice.
+    """
+
+    board: str
+    window: str | None
+    dry_run: bool
+    imported: int
+    unchanged: int
+    superseded: int
+    closed: dict[str, int]
+    refused: list[EntryProblem]
+    repeats_live: list[int]
+    position: str
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+class ImportRequest(Request, kw_only=True):
+    """The board to import into. `data_format` is as in `WriteRequest`."""
+
+    board: str
+    dry_run: bool = False
+    data_format: str = "application/json"
+
+
+class ImportScoreBatch(ImportRequest):
+    """Current scores for one window. `replace` overrides entries and corrections."""
+
+    batch: ScoreImport
+    window: str = "all"
+    replace: bool = False
+
+
+@action("admin", writes=True)
+async def import_scores(context: Context, request: ImportScoreBatch) -> ImportSummary:
+    """Import current scores into one window, replacing earlier imports of the same members.
+
+    Entries add on top (`sum`), win if better (`best`) or always win (`latest`). With `replace`, a
+    member whose entries or correction give another score gets a correction instead. A failed
+    request may be partly applied; it is safe to repeat in any region.
+    """
+    board = adjustable_board(context.services.queue.state, request.board)
+    window = board.resolve(request.window, context.services.board_now_ms())
+    entries = [
+        Entry(row.member, score=row.score, at=row.at, data=row.data)
+        for row in request.batch.entries
+    ]
+    return await _import(context, request, window.id, entries, replace=request.replace)
+
+
+class ImportResultBatch(ImportRequest):
+    """Dated results."""
+
+    batch: ResultImport
+
+
+@action("admin", writes=True)
+async def import_results(context: Context, request: ImportResultBatch) -> ImportSummary:
+    """Import dated results into a `best` or `latest` board, or a board that keeps results.
+
+    Rate limits do not apply. A failed request may be partly applied; it is safe to repeat in any
+    region at any time.
+    """
+    board = results_board(context.services.queue.state, request.board)
+    entries = [
+        Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data)
+        for row in request.batch.entries
+    ]
+    if board.scoring.name in ("sum", "mean"):
+        for entry in entries:
+            entry.add, entry.score = entry.score, None
+    return await _import(context, request, None, entries)
+
+
+async def _import(
+    context: Context,
+    request: ImportRequest,
+    window: str | None,
+    entries: list[Entry],
+    *,
+    replace: bool = False,
+) -> ImportSummary:
+    board, dry_run = request.board, request.dry_run
+    indexes, data_format = [*range(len(entries))], request.data_format
+    leave_data(entries, data_format)
+    rows = ImportRows(
+        board, window, entries, indexes, data_format, dry_run, replace, context.caller.name
+    )
+    summary, position, fresh = await import_rows(context.services, rows)
+    return ImportSummary(
+        board=board,
+        window=window,
+        dry_run=dry_run,
+        imported=summary.imported,
+        unchanged=summary.unchanged,
+        superseded=summary.superseded,
+        closed=summary.closed,
+        refused=entry_problems(summary.refused),
+        repeats_live=sorted(summary.repeats_live),
+        position=position,
+        **fresh._asdict(),
+    )

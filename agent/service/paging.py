@@ -1,0 +1,167 @@
+"""Paging: cursors for rank pages, and pages of a member's actors or results.
+
+A sliding window has several spaces, one for each bucket; their names are merged. The number of
+cells that are read for one page is limited, so a page may be short or empty and still have a
+`next`.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterator
+from heapq import merge
+from operator import attrgetter
+from typing import Annotated, NamedTuple, TypeAlias
+
+import msgspec
+
+from agent.boards.catalog import Board, BoardWindow
+from agent.crdt.cell import Value
+from agent.crdt.slot import Kind
+from agent.entry import name_bytes
+from agent.errors import Malformed, MemberErased
+from agent.limits import MEMBER_BYTES_MAX
+from agent.ranks.reads import Cursor, Ranked
+from agent.region.consistency import Freshness
+from agent.replica.state import State
+from agent.service.dispatch import FreshRead
+from agent.service.services import Services
+from agent.store.snapshot import SqliteSnapshot
+
+PAGE_CELLS_MAX = 20_000  # read for a page of a member's actors or results, over all spaces
+CELLS_AT_ONCE = 256  # read from one space
+
+
+class PageCell(NamedTuple):
+    """A cell of a page: its space, its name, and its value."""
+
+    space: bytes
+    name: bytes
+    value: Value
+
+
+class Page(NamedTuple):
+    """Cells in the order of their names. `next`: the name to continue after; None at the end."""
+
+    cells: list[PageCell]
+    next: bytes | None
+
+
+class MemberCells(NamedTuple):
+    """Where a member's cells in a window are, and how fresh they are when they are read now."""
+
+    placed: BoardWindow
+    member: bytes
+    spaces: tuple[bytes, ...]
+    fresh: Freshness
+
+
+class MemberRead(FreshRead, kw_only=True):
+    """A read of one member's cells in a window."""
+
+    board: str
+    member: str
+    window: str | None = None
+
+
+def find_cells(
+    services: Services,
+    request: MemberRead,
+    check: Callable[[Board], None] = lambda _board: None,
+    *names: bytes,
+) -> MemberCells:
+    """Locate the cells of the requested member.
+
+    Args:
+        check: rejects boards without such cells. names: others that must not be erased either.
+    """
+    placed = services.window(request.board, request.window)
+    check(placed.board)
+    # The state is older than the snapshot, so the answer includes at least what it claims.
+    member, state = name_bytes(request.member), services.queue.state
+    check_open(state, member, *names)
+    newest_first = tuple(reversed(placed.spaces(services.board_now_ms())))
+    return MemberCells(placed, member, newest_first, services.freshness.of(state))
+
+
+def check_open(state: State, *names: bytes) -> None:
+    """Refuse (`member_erased`) a name that was erased."""
+    if any(state.erased.closed(name) for name in names):
+        raise MemberErased
+
+
+def read_page(
+    snapshot: SqliteSnapshot,
+    spaces: tuple[bytes, ...],
+    member: bytes,
+    kind: Kind,
+    after: bytes,
+    limit: int,
+    shown: Callable[[PageCell], bool],
+) -> Page:
+    """Read the next cells of a kind, at most `limit`, each name once.
+
+    Args:
+        after: the name that the page before ended with; empty for the first page.
+        limit: at least 1.
+        shown: whether a cell is one to show.
+    """
+    parts = (_cells(snapshot, space, member, kind, after) for space in spaces)
+    page: dict[bytes, PageCell] = {}
+    last = after
+    for number, cell in enumerate(merge(*parts, key=attrgetter("name"))):
+        if number >= PAGE_CELLS_MAX and cell.name != last:
+            return Page([*page.values()], last)
+        last = cell.name
+        if last not in page and shown(cell):
+            if len(page) == limit:
+                return Page([*page.values()], [*page][-1])
+            page[last] = cell
+    return Page([*page.values()], None)
+
+
+def _cells(
+    snapshot: SqliteSnapshot, space: bytes, member: bytes, kind: Kind, after: bytes
+) -> Iterator[PageCell]:
+    """A member's cells of a kind in one space, from a name on, in the order of their names."""
+    prefix = bytes([kind])
+    last = prefix + after if after else b""
+    while cells := snapshot.slots_from(space, member, prefix, last, CELLS_AT_ONCE):
+        yield from (PageCell(space, slot[1:], value) for slot, value in cells)
+        last = cells[-1][0]
+
+
+# The board's generation, the window's id, the direction, and a row of Redis.
+_Fields: TypeAlias = tuple[
+    int,
+    str,
+    bool,
+    Annotated[int, msgspec.Meta(gt=-(2**63), le=2**63 - 1)],
+    Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)],
+]
+_fields = msgspec.msgpack.Decoder(_Fields)
+
+
+def cursor_text(placed: BoardWindow, ranked: Ranked, *, backward: bool) -> str:
+    """The cursor that continues after a row, or before it."""
+    member = ranked.member.encode(errors="replace")
+    fields = [placed.board.generation, placed.window.id, backward, ranked.composite, member]
+    return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
+
+
+def parse_cursor(text: str, placed: BoardWindow) -> Cursor:
+    """Parse a cursor of this window; anything else is Malformed."""
+    try:
+        packed = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+        generation, window, backward, composite, member = _fields.decode(packed)
+    except ValueError:
+        raise Malformed(
+            f"cursor: {text[:40]!r} is not a valid cursor",
+            hint="pass `next` or `previous` from a page unchanged",
+        ) from None
+    if (generation, window) != (placed.board.generation, placed.window.id):
+        raise Malformed(
+            f"cursor: belongs to window {window[:40]!r}, generation {generation}",
+            hint="restart from the first page, without a cursor",
+        )
+    return Cursor(composite, member, backward)

@@ -1,0 +1,320 @@
+"""Actions that read pages and members with their neighbors, and new ranks for writes.
+
+Order and scores come from Redis in one script call, so a page never contradicts itself. The exact
+time and the entry's data come from SQLite, and are shown only if the score is the same there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.definition import Definition
+from agent.boards.rules.base import Standing
+from agent.crdt import body
+from agent.crdt.total import NEVER_MS
+from agent.entry import Score, name_bytes, rfc3339
+from agent.errors import Malformed, NotRanked, Refused
+from agent.limits import PAGE_DEFAULT
+from agent.ranks.reads import Ranked, View
+from agent.region.abbreviation import rounded
+from agent.region.consistency import Freshness
+from agent.region.overload import Reads
+from agent.region.region import is_gone
+from agent.region.waiting import shown_after
+from agent.service.answers import PageAnswer, PreviousRank, RankedEntry, WindowAnswer, about
+from agent.service.dispatch import Context, RankRead, action
+from agent.service.paging import cursor_text, parse_cursor
+from agent.service.services import Services
+
+RANK_ENTRIES_MAX = 100  # of one write: one call reads all
+
+
+class MemberAnswer(WindowAnswer):
+    """A member's rank and score.
+
+    `top_percent` is 100 x rank / total. `neighbors` lists the adjacent members. `previous` is
+    included on request and is null if the member was unranked in the previous window or that window
+    has expired.
+
+    `exact` is false if the rank or the underlying scores are estimates. On boards that count actors
+    or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
+    entries, and makes `exact` false.
+    """
+
+    member: str
+    rank: int
+    exact: bool
+    score: Score
+    reached_at: str | None
+    data: Any
+    top_percent: float
+    total: int
+    neighbors: list[RankedEntry]
+
+    rounded: str | UnsetType = UNSET
+    previous: PreviousRank | UnsetType | None = UNSET
+    clamped: bool | UnsetType = UNSET
+
+
+class ShowPage(RankRead):
+    """A page, selected by `offset` or by the `cursor` of an adjacent page."""
+
+    offset: int = 0
+    limit: int = PAGE_DEFAULT
+    cursor: str | None = None
+
+
+@action("read", load=Reads.RANKS)
+async def show_page(context: Context, request: ShowPage) -> PageAnswer:
+    """List a window's members in rank order."""
+    services = context.services
+    placed = services.window(request.board, request.window)
+    async with services.room_for(request.limit):
+        if request.cursor is None:
+            view = await services.ranks.page(placed, request.offset, request.limit)
+        elif request.offset:
+            raise Malformed("offset: cannot be combined with `cursor`")
+        else:
+            cursor = parse_cursor(request.cursor, placed)
+            view = await services.ranks.page_from(placed, cursor, request.limit)
+        return await _page(services, placed, view)
+
+
+class ShowTop(RankRead):
+    """The first page of a window."""
+
+    limit: int = PAGE_DEFAULT
+
+
+class TopPage(WindowAnswer):
+    """A first page, with the log position and region times that it includes."""
+
+    page: PageAnswer
+    lsn: int
+    as_of_ms: Mapping[str, int | None]
+
+
+@action("read")
+async def show_top(context: Context, request: ShowTop) -> TopPage:
+    """Read a top-N page to fill a cache. It is never shed, because the cache limits its rate."""
+    services = context.services
+    placed = services.window(request.board, request.window)
+    view = await services.ranks.page(placed, 0, request.limit)
+    page = await _page(services, placed, view)
+    fresh = Freshness(page.as_of, page.max_lag_ms)
+    return TopPage(page=page, lsn=view.lsn, as_of_ms=view.as_of, **about(placed, fresh))
+
+
+@action("read")
+async def find_window(context: Context, request: RankRead) -> WindowAnswer:
+    """Resolve a window's name without reading its ranks."""
+    services = context.services
+    placed = services.window(request.board, request.window)
+    return WindowAnswer(**about(placed, services.freshness.of(services.queue.state)))
+
+
+async def page_answer(services: Services, placed: BoardWindow, limit: int) -> PageAnswer:
+    """Read the top of a window."""
+    return await _page(services, placed, await services.ranks.page(placed, 0, limit))
+
+
+async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnswer:
+    entries = await completed(services, placed, view.entries)
+    fresh = services.freshness.shown(view.as_of)
+    following = preceding = None
+    if view.entries and view.first + len(view.entries) < view.total:
+        following = cursor_text(placed, view.entries[-1], backward=False)
+    if view.entries and view.first:
+        preceding = cursor_text(placed, view.entries[0], backward=True)
+    return PageAnswer(
+        **about(placed, fresh),
+        offset=view.first,
+        total=view.total,
+        entries=entries,
+        next=following,
+        previous=preceding,
+    )
+
+
+class ShowMember(RankRead):
+    """The member to rank.
+
+    previous: include its rank in the previous window.
+    exact: whether to forbid an estimated rank; by default, one is allowed only during overload.
+    details: read `data` and the exact `reached_at` from the database.
+    """
+
+    member: str
+    neighbors: int = 0
+    previous: bool = False
+    exact: bool | None = None
+    details: bool = True
+
+
+@action("read", load=Reads.RANKS)
+async def show_member(context: Context, request: ShowMember) -> MemberAnswer:
+    """Get a member's rank, score and neighbors."""
+    services, exact = context.services, request.exact
+    name_bytes(request.member)
+    if exact is None:
+        exact = not services.overload.gives_way(Reads.FAR_RANKS)
+    return await member_answer(
+        services,
+        services.window(request.board, request.window),
+        request.member,
+        request.neighbors,
+        previous=request.previous,
+        exact=exact,
+        details=request.details,
+    )
+
+
+async def member_answer(
+    services: Services,
+    placed: BoardWindow,
+    member: str,
+    neighbors: int,
+    *,
+    previous: bool,
+    exact: bool = True,
+    details: bool = True,
+) -> MemberAnswer:
+    """A member's rank, if wanted with that in the window before; or NotRanked."""
+    ranks = services.ranks
+    if exact or neighbors:
+        view = await ranks.member(placed, member, neighbors)
+    else:
+        view = await ranks.about(placed, member)
+    before = await _previous(services, placed, member) if previous else UNSET
+    if view.member is None:
+        error = _not_ranked(services, placed, member, view.total)
+        error.previous = before
+        raise error
+    around = await completed(services, placed, view.entries, details=details)
+    own = around.pop(view.entries.index(view.member))
+    answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
+    answer.exact = answer.exact and view.exact
+    answer.previous = before
+    return answer
+
+
+async def member_answers(
+    services: Services, placed: BoardWindow, members: Sequence[str]
+) -> list[MemberAnswer | NotRanked]:
+    """Read several members of a window together, without neighbours."""
+    views = await services.ranks.members(placed, members)
+    entries = [view.member for view in views if view.member is not None]
+    shown = iter(await completed(services, placed, entries))
+    answers: list[MemberAnswer | NotRanked] = []
+    for member, view in zip(members, views, strict=True):
+        if view.member is None:
+            answers.append(_not_ranked(services, placed, member, view.total))
+        else:
+            fresh = services.freshness.shown(view.as_of)
+            answers.append(_answer(placed, next(shown), view.total, [], fresh))
+    return answers
+
+
+def _answer(
+    placed: BoardWindow, own: RankedEntry, total: int, others: list[RankedEntry], fresh: Freshness
+) -> MemberAnswer:
+    return MemberAnswer(
+        board=placed.board.name,
+        window=placed.window.id,
+        as_of=fresh.as_of,
+        max_lag_ms=fresh.max_lag_ms,
+        member=own.member,
+        rank=own.rank,
+        exact=not placed.definition.rule_type.estimated and own.clamped is UNSET,
+        score=own.score,
+        reached_at=own.reached_at,
+        data=own.data,
+        top_percent=float(f"{100 * own.rank / total:.4g}"),
+        total=total,
+        neighbors=others,
+        rounded=own.rounded,
+        clamped=own.clamped,
+    )
+
+
+async def _previous(services: Services, placed: BoardWindow, member: str) -> PreviousRank | None:
+    """A member's rank in the previous window; None if it has none there."""
+    before = placed.counted.series.before(placed.window) if placed.ends else None
+    if before is None:
+        return None
+    earlier = placed.board.place(before)
+    if is_gone(services.queue.state, earlier, services.board_now_ms()):
+        return None
+    view = await services.ranks.member(earlier, member, 0)
+    if view.member is None:
+        return None
+    score = placed.definition.score_format.show(view.member.score)
+    return PreviousRank(before.id, view.member.rank, score, view.total)
+
+
+async def ranks_of(
+    services: Services, board: str, window: str | None, members: Collection[str], after: str
+) -> dict[str, int]:
+    """The ranks of members in a window (by name or id; None: the board's first one), once the rank
+    store includes a write (by its position); none where that takes too long, or under load.
+
+    The write was stored already when this is asked, so nothing here is an error.
+    """
+    if len(members) > RANK_ENTRIES_MAX or services.overload.gives_way(Reads.RANKS):
+        return {}
+    until_s = asyncio.get_running_loop().time() + services.config.api.rank_wait_s
+    try:
+        async with asyncio.timeout_at(until_s):
+            placed = await shown_after(services, after, board, window, until_s)
+            views = await services.ranks.members(placed, [*members])
+            entries = [view.member for view in views if view.member is not None]
+            return {entry.member: entry.rank for entry in entries}
+    except (TimeoutError, Refused):
+        return {}
+
+
+def _not_ranked(services: Services, placed: BoardWindow, member: str, total: int) -> NotRanked:
+    board, window = placed.board.name, placed.window
+    error = NotRanked(
+        f"member: {member[:80]!r} is not in window {window.id!r} of board {board!r}, which has"
+        f" {total} member{'' if total == 1 else 's'}",
+        total,
+    )
+    others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
+    if services.queue.state.bans.hides(member.encode(), board):
+        error.hint = "the member is banned; its score reappears when the ban is lifted"
+    elif placed.board.scoring.unranked:
+        error.hint = "if the member has entries, tallyring explain shows why it is unranked"
+    elif others and not placed.counted.series.endless:
+        error.hint = "other windows: " + ", ".join(f"window={name}" for name in others)
+    return error
+
+
+async def completed(
+    services: Services, placed: BoardWindow, shown: Sequence[Ranked], *, details: bool = True
+) -> list[RankedEntry]:
+    """Add exact times and data from SQLite to entries from Redis."""
+    if not shown:
+        return []
+    definition = placed.definition
+    standings: Sequence[Standing | None] = [None] * len(shown)
+    if not placed.computed and (details or any(row.clamped for row in shown)):
+        standings = await services.standings.of(placed, shown)
+    return [_entry(ranked, own, definition) for ranked, own in zip(shown, standings, strict=True)]
+
+
+def _entry(ranked: Ranked, own: Standing | None, definition: Definition) -> RankedEntry:
+    score, reached_ms, data = ranked.score, ranked.reached_ms, None
+    if own is not None and (own.score == score or ranked.clamped):
+        score, data = own.score, body.unpack(own.data)
+        reached_ms = None if own.reached_ms == NEVER_MS else own.reached_ms
+    reached_at = None if reached_ms is None else rfc3339(reached_ms)
+    short = rounded(score) if definition.rule_type.rounded else UNSET
+    shown = definition.score_format.show(score)
+    clamped = True if ranked.clamped and own is None else UNSET
+    return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short, clamped)

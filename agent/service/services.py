@@ -1,0 +1,58 @@
+"""The components of an agent that actions use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass, field
+
+from prometheus_client import CollectorRegistry
+
+from agent.finals.certifier import Certifier
+from agent.gossip.exchange_server import ExchangeServer
+from agent.gossip.leaving import Leaving
+from agent.region.counts import SAMPLES_MAX, Sample
+from agent.region.region import Region
+from agent.repair.audit import Auditor
+from agent.repair.cell_scrubber import CellScrubber
+from agent.repair.redis_scrubber import RedisScrubber
+from agent.retention.collector import Collector
+from agent.service.tokens import TokenStore
+from agent.store.disk_room import DiskRoom
+
+LARGE_ANSWER_ROWS = 100
+LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Services(Region):
+    """The region, plus the components that only actions and their callers use.
+
+    leaving: removes this agent from the ring.
+    registry: collects this process's metrics.
+    """
+
+    exchange_server: ExchangeServer
+    leaving: Leaving
+    cell_scrubber: CellScrubber
+    auditor: Auditor
+    collector: Collector
+    certifier: Certifier
+    redis_scrubber: RedisScrubber
+    disk: DiskRoom = field(default_factory=DiskRoom)
+    registry: CollectorRegistry = field(default_factory=CollectorRegistry)
+    large_answers: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
+    )
+    tokens: TokenStore = field(init=False)
+    samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
+
+    def __post_init__(self) -> None:
+        """Create the services that follow from the others."""
+        Region.__post_init__(self)
+        object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
+
+    def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
+        """Wait until an answer of so many rows may be made: of large ones only a few at once."""
+        return self.large_answers if rows > LARGE_ANSWER_ROWS else nullcontext()
