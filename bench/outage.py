@@ -82,7 +82,10 @@ async def outage(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             ("main process memory after a start", "MiB", start_mib, idle_mib),
         ):
             beside: dict[str, tuple[float, ...]] = {NONE_WAITING: (baseline,)}
-            yield Figure(f"{name} with {stored:,} keys waiting", unit, (value,), beside=beside)
+            note = "peers are stopped; with none waiting they run, and a start contacts them"
+            yield Figure(
+                f"{name} with {stored:,} keys waiting", unit, (value,), beside=beside, note=note
+            )
 
 
 @dataclass(slots=True)
