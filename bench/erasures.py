@@ -144,7 +144,7 @@ async def erasures(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     )
     before, after = (tuple(each[1] for each in rounds) for rounds in (first, last))
     name = f"{timed:,} erasures, until purged"
-    yield Figure(name, "s", after, None, {"first": before}, "first", note)
+    yield Figure(name, "s", after, beside={"first": before}, note=note)
     began = time.monotonic()
     async with _agent(path):
         opened_s = time.monotonic() - began
