@@ -61,7 +61,7 @@ class Contests:
         players = chance.sample(agents, chance.choice((1, 1, len(agents))))
         path = f"/v1/boards/{contest.spec.name}"
         url = self._urls[players[0]][0] + path
-        outcome, _ = await request(session, "PUT", url, _definition(contest.spec, contest.window))
+        outcome, _ = await request(session, "PUT", url, _definition(contest.spec, contest))
         if outcome is Outcome.REFUSED:
             return
         self.all.append(contest)
@@ -80,7 +80,7 @@ class Contests:
         url = self._urls[chance.choice(agents)][0] + path
         if ending == "reset":
             opposite = replace(contest.spec, order="high" if contest.spec.low else "low")
-            body = _definition(opposite, contest.window)
+            body = _definition(opposite, contest)
             outcome, _ = await request(session, "POST", f"{url}/reset", body)
         else:
             outcome, _ = await request(session, "DELETE", url)
@@ -142,15 +142,18 @@ def _draw(number: int, chance: Random) -> Contest:
     )
     start_ms = round((time.time() + chance.uniform(*LEAD_S)) * 1000)
     end_ms = start_ms + SEASON_MS
-    return Contest(spec, Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms))
+    window = Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms)
+    return Contest(spec, window, has_deadline=number % 2 == 1)
 
 
-def _definition(spec: BoardSpec, window: Window) -> dict[str, Any]:
+def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
     start, end = (
         datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds")
-        for ms in (window.start_ms, window.end_ms)
+        for ms in (contest.window.start_ms, contest.window.end_ms)
     )
     season = {"name": SEASON, "start": start, "end": end, "grace": "0s"}
+    if contest.has_deadline:
+        season["certify_after"] = "0s"
     return spec.document() | {"windows": [season]}
 
 
@@ -195,6 +198,8 @@ def _served(head: dict[str, Any], rows: list[Any], total: int, *, conflict: bool
         total,
         tuple((row["rank"], row["member"], row["score"]) for row in rows),
         conflict,
+        tuple(certificate["without"]) if certificate["mode"] == "deadline" else (),
+        len(certificate["agents"]),
     )
 
 

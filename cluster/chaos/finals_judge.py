@@ -2,7 +2,8 @@
 
 A *contest* is a board with one short season, in which each member has one entry. Its final
 standings must contain every acknowledged entry, may contain indefinite ones, and must be ranked as
-the board was defined when they were played.
+the board was defined when they were played. A deadline excuses only the entries that were sent to
+the agents it left out, and those must be a minority.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from cluster.chaos.ledger import Loss, Outcome
 from cluster.expected import BoardSpec, ranked
 from cluster.expected_windows import Window
 
+MAJORITY_MIN = 2  # shards may leave out different agents, so only this bound holds for their union
+
 
 class Played(NamedTuple):
     """A member's only entry."""
@@ -26,7 +29,10 @@ class Played(NamedTuple):
 
 
 class Served(NamedTuple):
-    """Final standings as an agent returned them. rows: rank, member and score."""
+    """Final standings as an agent returned them. rows: rank, member and score.
+
+    absent, agreed: the agents that a deadline left out, and the number that certified it.
+    """
 
     generation: int
     version: int
@@ -34,12 +40,15 @@ class Served(NamedTuple):
     total: int
     rows: tuple[tuple[int, str, int], ...]
     conflict: bool = False
+    absent: tuple[str, ...] = ()
+    agreed: int = 0
 
 
 @dataclass(slots=True)
 class Contest:
     """One contest, with everything that was sent to it and read from it.
 
+    has_deadline: whether its season has `certify_after`.
     ending: `reset` or `retire`, if that request may have been applied.
     served: each distinct response, with the agent that returned it first.
     last: each agent's response after convergence; None if it has no final standings.
@@ -48,6 +57,7 @@ class Contest:
     spec: BoardSpec
     window: Window
     entries: dict[str, Played] = field(default_factory=dict)
+    has_deadline: bool = False
     ending: str = ""
     served: dict[Served, str] = field(default_factory=dict)
     last: dict[str, Served | None] = field(default_factory=dict)
@@ -78,7 +88,12 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
         return
     if served.generation:
         return
-    if missing := _required(contest, losses) - members:
+    if served.absent and not contest.has_deadline:
+        yield f"without {list(served.absent)}, although it has no deadline"
+    if served.absent and served.agreed < MAJORITY_MIN:
+        yield f"certified by a MINORITY, without {list(served.absent)}"
+    excused = {name for name, entry in contest.entries.items() if entry.agent in served.absent}
+    if missing := _required(contest, losses) - excused - members:
         yield f"INCOMPLETE: {len(members)} members, without {sorted(missing)}"
     entries = [(name, contest.entries[name].score, contest.entries[name].at_ms) for name in members]
     expected = tuple(place[:3] for place in ranked(contest.spec, entries, contest.window))

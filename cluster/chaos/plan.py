@@ -46,7 +46,7 @@ PARTS = {
 """The part of an agent that a fault affects, if not its process. One fault a part at a time."""
 
 LASTS_S = {
-    Fault.CUT: (0.5, 4.0),
+    Fault.CUT: (0.5, 8.0),  # after five seconds, the others certify by deadline
     Fault.STAGGER: (4.0, 7.0),
     Fault.KILL: (0.1, 1.5),
     Fault.PAUSE: (0.5, 4.0),

@@ -426,6 +426,9 @@ def document(report: Report) -> dict[str, Any]:
         "finals": {
             "contests": len(report.contests),
             "certified": sum(bool(contest.served) for contest in report.contests),
+            "by_deadline": sum(
+                any(served.absent for served in contest.served) for contest in report.contests
+            ),
             "reset_or_retired": sum(bool(contest.ending) for contest in report.contests),
             "reads": sum(contest.reads for contest in report.contests),
             "wrong": len(report.wrong_finals),

@@ -152,6 +152,7 @@ def show(report: Report, console: Console) -> None:
     made.add_row(
         "final standings",
         f"{finals['certified']:,} of {plural(finals['contests'], 'contest')} certified,"
+        f" {finals['by_deadline']:,} by deadline,"
         f" {finals['reset_or_retired']:,} reset or retired; {plural(finals['reads'], 'read')},"
         f" {plural(finals['wrong'], 'problem')}",
     )

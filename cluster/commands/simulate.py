@@ -19,6 +19,7 @@ STEPS = 150
 THEMES = (
     "boards",
     "corrections",
+    "deadlines",
     "disks",
     "finals",
     "formats",

@@ -8,12 +8,13 @@ anything may happen to the agent, as it may while a reader scans or an operation
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 
 from agent.boards.finals import Certificate, Step
 from agent.crdt.slot import Kind
 from agent.finals.copies import Fetched, copied_parts
+from agent.finals.deadline import with_deadline
 from agent.finals.standings import Ordered, summed
 from agent.finals.steps import (
     Copied,
@@ -51,6 +52,7 @@ class Mover:
     Args:
         source: where chunks of finals are fetched.
         tell: told what was copied and frozen.
+        unreachable: the agents that this one cannot reach.
     """
 
     def __init__(
@@ -60,6 +62,7 @@ class Mover:
         source: Source,
         tell: Told,
         seen: Counter[str],
+        unreachable: Collection[str],
     ) -> None:
         self._agent = agent
         self._its = agent.certifying
@@ -67,6 +70,7 @@ class Mover:
         self._source = source
         self._tell = tell
         self._seen = seen
+        self._unreachable = unreachable
 
     def move(self) -> bool:
         """Do what was prepared, or prepare the next step; returns whether there was one."""
@@ -90,8 +94,12 @@ class Mover:
         """Look at one window and prepare its next step."""
         progress, state, disk = self._its, self._agent.state, self._agent.disk
         final = final_in(disk.snapshot(), space)
-        window = progress.pending.setdefault(space, PendingWindow())
-        match next_action(space, window, final, disk.complete_copies(space), state):
+        final = with_deadline(final, space, state, progress.now_ms, self._unreachable)
+        window, held = (
+            progress.pending.setdefault(space, PendingWindow()),
+            disk.complete_copies(space),
+        )
+        match next_action(space, window, final, held, state, unreachable=self._unreachable):
             case Wait():
                 return
             case Finish(kept):

@@ -18,6 +18,7 @@ from agent.boards.windows.spec import WindowSpec
 from cluster.simulator import events as ev
 from cluster.simulator.events import HOUR_MS, START_MS, Event, Figure
 from cluster.simulator.plain import ADDED, column_weights
+from cluster.simulator.themes import FINAL_THEMES
 
 MEMBERS = ("ada", "bo", "cy", "dan")
 ERASABLE = ("dan", "eve")
@@ -143,9 +144,20 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
 }
 """By theme and board, the definitions that it may have: all of one shape. The other themes draw
 from `DEFINITIONS` in script.py."""
+THEME_BOARDS["deadlines"] = {
+    board: tuple(
+        replace_spec(
+            each, windows=(*each.windows[:-1], replace_spec(each.windows[-1], certify_after=after))
+        )
+        for each in definitions
+        for after in ("0s", "0s", "0s", "1s", None)
+    )
+    for board, definitions in THEME_BOARDS["finals"].items()
+}
 _NAMES = {
     "boards": (*MEMBERS, "eve"),
     "finals": (*MEMBERS, "eve"),
+    "deadlines": (*MEMBERS, "eve"),
     "formats": ("ada", "dan"),
     "corrections": ("ada", "dan"),
 }
@@ -168,7 +180,7 @@ class Entries:
         events: list[Event] = []
         for board, known in self._boards.items():
             two = r.choice(known), r.choice(known)
-            if self._theme == "finals" and r.random() < 0.7:
+            if self._theme in FINAL_THEMES and r.random() < 0.7:
                 two = two[0], two[0]
             events += [
                 ev.Change(START_MS, place, "define", board, r.choice(two))
@@ -235,7 +247,7 @@ class Entries:
         """The same once more, soon or late, there or elsewhere; at times with another amount."""
         r = self._r
         when = at + r.choice((0, r.randint(0, 400), r.randint(0, 400), 90_000, 900_000, HOUR_MS))
-        if self._theme == "finals":
+        if self._theme in FINAL_THEMES:
             when = at + r.choice((0, r.randint(0, 400), r.randint(0, 4_000)))
         number = figure.number + (1 if figure.number and r.random() < 0.1 else 0)
         number = number or figure.number
@@ -267,7 +279,7 @@ class Entries:
         at_ms: int | None = at - r.choice((0, 0, 0, 1_000, 30_000))
         if self._theme == "windows":
             at_ms = self._near_a_bound(at)
-        if self._theme == "finals" and r.random() < 0.85:
+        if self._theme in FINAL_THEMES and r.random() < 0.85:
             at_ms = START_MS - r.choice((1, 1_000, 1_000, r.randint(1, 60_000)))
         key = None
         if self._is_kept(Figure(board, member, 0)) or (
@@ -275,7 +287,7 @@ class Entries:
         ):
             self._key += 1
             key = f"k{self._key}"
-        elif r.random() < 0.3 and self._theme != "finals":
+        elif r.random() < 0.3 and self._theme not in FINAL_THEMES:
             # The oracle of corrections has no hybrid clock to order undated `latest` entries by.
             at_ms = at_ms if (self._theme, rule) == ("corrections", "latest") else None
         if self._theme in ("formats", "corrections"):

@@ -27,6 +27,7 @@ from agent.store.finals import final_in
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import Mover
+from cluster.simulator.deadlines import Votes, absent_in
 from cluster.simulator.events import Override
 from cluster.simulator.final_rows import copy_problems, late_problems
 from cluster.simulator.history import show
@@ -75,6 +76,7 @@ class Finals:
         self._names = {place.name for place in places}
         self._risen: set[tuple[Key, Value]] = set()
         self._void = False
+        self._votes = Votes(seen)
 
     # --- what agents do --------------------------------------------------------------------
 
@@ -100,7 +102,9 @@ class Finals:
         def tell(what: str, space: bytes, digest: bytes) -> None:
             self._told(agent, what, space, digest)
 
-        mover = Mover(agent, now_ms, source, tell, self._seen)
+        reached = {p.name for p in self._places if p.agent and not p.gone and not cut.get(p.index)}
+        unreachable = set(agent.state.ring.names()) - reached - {agent.name}
+        mover = Mover(agent, now_ms, source, tell, self._seen, unreachable)
         made = False
         for _ in range(moves):
             if not mover.move():
@@ -197,6 +201,8 @@ class Finals:
         for row in own:
             if row.space == plain.MARKS and row.slot[:1] == b"Z":
                 problems += self._certificate(place, agent, row)
+            elif row.space == plain.MARKS and row.slot[:1] == b"f":
+                problems += self._votes.problems(agent, row, has_lost_disk=agent.name in self._lost)
             elif row.space == plain.MARKS and row.slot[:1] == b"o":
                 version = int.from_bytes(row.slot[1:5])
                 without = tuple(msgpack.unpackb(row.body)[0])
@@ -254,12 +260,20 @@ class Finals:
                     f"{agent.name} and others have certified different rows as {window}"
                 )
         elif first:
-            problems += self._lacks(agent, space, hash_, agents)
+            is_voted = self._votes.was_proposed(space, row.body)
+            problems += self._lacks(agent, space, hash_, agents, is_voted=is_voted)
+        self._seen["certified by deadline"] += first and bool(absent_in(row.body))
         self._seen["certified without somebody"] += first and version > 0
         return problems
 
     def _lacks(
-        self, agent: SimulatedAgent, space: bytes, hash_: bytes, agents: list[str]
+        self,
+        agent: SimulatedAgent,
+        space: bytes,
+        hash_: bytes,
+        agents: list[str],
+        *,
+        is_voted: bool,
     ) -> list[str]:
         """What a certificate lacks of the entries of those who had to agree."""
         copied = self._copied.get((space, hash_))
@@ -268,7 +282,7 @@ class Finals:
         cells = agent.disk.values()
         gone = plain.Gone(cells)
         names = set(agents)
-        for name in agents:
+        for name in () if is_voted else agents:
             frozen = cells.get((MARKS_SPACE, space, b"f" + name.encode()), NOTHING)[2]
             names |= self._required.get((frozen[:DIGEST_BYTES], name), frozenset())
         names &= {*agents, *agent.state.ring.names()}

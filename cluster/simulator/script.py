@@ -19,6 +19,7 @@ from cluster.simulator.themes import (
     CLOSING_MS,
     EXCHANGES,
     EXCHANGES_KEPT,
+    FINAL_THEMES,
     KEPT_THEMES,
     LOSSES,
     STEPS_MS,
@@ -104,21 +105,21 @@ def settings_of(
     about = theme or about
     if about == "identity":
         skews = (0, 3, -400, DAY_MS, -DAY_MS)
-    if (about == "finals" or about in KEPT_THEMES) and agents is None:
-        count, ring = min(count, 4), False
+    if about in KEPT_THEMES and agents is None:
+        count, ring = (3, 3, 3, 4, 5)[count - 2] if about == "deadlines" else min(count, 4), False
     if about in KEPT_THEMES:  # many rows: a chunk of one would never bring them all
         limits = replace(limits, rows_max=limits.rows_max * 3, scanned_max=limits.scanned_max * 4)
         limits = replace(limits, bytes_max=max(limits.bytes_max, 300))
     if about in ("identity", "members"):
         ring = False
-    if about == "finals":
+    if about in FINAL_THEMES:
         skews, loss = (0, 3, -400, 1_500, -2_000), min(loss, 0.15)
         # Most logs are read to their heads within a few exchanges: else nothing ever settles.
         limits = ChunkLimits(
             limits.rows_max + 40, limits.bytes_max + 3_000, limits.scanned_max + 80
         )
     skews_ms = tuple(r.choice(skews) for _ in range(count))
-    if about != "finals":
+    if about not in FINAL_THEMES:
         r.randint(20, 45)  # so that what is drawn after it stays what it was
     return Settings(
         seed=seed,
@@ -129,7 +130,7 @@ def settings_of(
         loss=loss,
         limits=limits,
         skews_ms=skews_ms,
-        acquainted=about == "finals" or r.random() < 0.6,
+        acquainted=about in FINAL_THEMES or r.random() < 0.6,
         calm=about in KEPT_THEMES and r.random() < 0.3,
         omit=omit,
     )
@@ -149,6 +150,7 @@ class _Script:
         self._places = settings.agents
         self._departed = 0
         self._cloned = False
+        self._outage_ends = 0
         self._entries = Entries(settings.theme, self._r)
         self._later: list[Event] = []
 
@@ -166,9 +168,9 @@ class _Script:
             weights = {kind: share for kind, share in weights.items() if kind not in LOSSES}
         kinds = ["writes", "exchange", *weights]
         exchanges = EXCHANGES_KEPT if settings.keeps else EXCHANGES
-        exchanges = EXCHANGES if settings.theme == "finals" else exchanges
+        exchanges = EXCHANGES if settings.theme in FINAL_THEMES else exchanges
         shares = [WRITES.get(settings.theme, WRITES_ELSE), exchanges, *weights.values()]
-        closing = settings.theme == "finals"
+        closing = settings.theme in FINAL_THEMES
         steps = settings.steps * 2 // 3 if closing else settings.steps  # a round is many events
         for step, kind in enumerate(r.choices(kinds, shares, k=steps)):
             at += r.choice(STEPS_MS.get(settings.theme, STEPS_MS_ELSE))
@@ -245,7 +247,12 @@ class _Script:
                 return self._round(at)
             case "override":
                 return self._overrides(at, place)
-            case "partition" if self._settings.theme == "finals":
+            case "partition" if self._settings.theme == "deadlines":
+                # One agent after another, so that there is a majority and it keeps changing.
+                start = max(at, self._outage_ends)
+                self._outage_ends = start + r.choice((150, 400, 1_500, 3_000))
+                return [ev.Partition(start, self._outage_ends, frozenset({place}))]
+            case "partition" if self._settings.theme in FINAL_THEMES:
                 return [self._partition(at, r.choice((200, 1_000, 3_000)))]
             case "partition":
                 length_ms = r.choice((200, 3_000, 1_200_000, 2_400_000, 5_400_000))

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
-KEPT_THEMES = frozenset(
-    {"keyed", "means", "windows", "boards", "finals", "reuse", "formats", "corrections"}
-)
+FINAL_THEMES = frozenset({"finals", "deadlines"})
+"""Themes in which windows close and are certified during the run."""
+KEPT_THEMES = FINAL_THEMES | {
+    "keyed",
+    "means",
+    "windows",
+    "boards",
+    "reuse",
+    "formats",
+    "corrections",
+}
 """Themes whose agents do their housekeeping, over hours and days."""
 LOSSES = frozenset({"wipe", "backup", "restore", "tail", "rollback", "join", "depart"})
 STEPS_MS: dict[str, tuple[int, ...]] = {
@@ -19,7 +27,7 @@ STEPS_MS: dict[str, tuple[int, ...]] = {
 STEPS_MS_ELSE = (1, 1, 5, 40, 300)
 THEMES = (
     "network",
-    "network",
+    "deadlines",
     "disks",
     "identity",
     "members",
@@ -141,6 +149,12 @@ WEIGHTS["means"] = WEIGHTS["keyed"] | {"moderate": 6}
 WEIGHTS["reuse"] = WEIGHTS["keyed"] | {"entries": 6, "reuse": 5}
 WEIGHTS["formats"] = WEIGHTS["keyed"] | {"entries": 50, "moderate": 10}
 WEIGHTS["corrections"] = WEIGHTS["keyed"] | {"correct": 30, "keep": 8, "moderate": 2}
-WRITES = dict.fromkeys(KEPT_THEMES, 4) | {"finals": 1}  # else 34
+WEIGHTS["deadlines"] = WEIGHTS["finals"] | {
+    "partition": 24,
+    "moderate": 10,
+    "override": 1,
+    "change": 2,
+}
+WRITES = dict.fromkeys(KEPT_THEMES, 4) | dict.fromkeys(FINAL_THEMES, 1)  # else 34
 CLOSING_MS = 4_000  # in a run of finals: by then most windows are closed
 WRITES_ELSE, EXCHANGES, EXCHANGES_KEPT = 34, 50, 80

@@ -34,6 +34,7 @@ from cluster.simulator.place import Place
 from cluster.simulator.requests import Requests
 from cluster.simulator.script import Settings
 from cluster.simulator.sketch import Sketches
+from cluster.simulator.themes import FINAL_THEMES
 from cluster.simulator.trace import message_text
 
 LATE_MS = 1_000
@@ -156,7 +157,7 @@ class World:
                     self.seen["unknown kind"] += 1
             case ev.Keep():
                 keeping.keep(agent, event.cells_max, now_ms, self.seen)
-                if self.settings.theme != "finals":  # there it has events of its own
+                if self.settings.theme not in FINAL_THEMES:  # there it has events of its own
                     self.certify(event.place, MOVES_KEPT)
             case ev.Moderate():
                 keeping.moderate(agent, event, now_ms, self.seen)

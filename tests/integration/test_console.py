@@ -336,6 +336,25 @@ async def test_a_final_is_shown_and_downloaded(tmp_path: Path, page: Page) -> No
         await page.goto("about:blank")
 
 
+async def test_deadline_and_absent_agents_are_shown(tmp_path: Path, page: Page) -> None:
+    async def by_deadline(route):
+        final = await (await route.fetch()).json()
+        final["certificate"] |= {"mode": "deadline", "without": ["us"]}
+        await route.fulfill(json=final)
+
+    async with certifying_api(tmp_path) as api:
+        await certified(api, ann=3)
+        windows = [{"name": "day", "keep": "2d", "certify_after": "6h"}, {"name": "all"}]
+        await api.define("b", rule="sum", ties="member", windows=windows)
+        await page.route("**/final?*", by_deadline)
+        await page.goto(f"{api.url}/#/boards/b")
+        await expect(page.get_by_text("certifies each day 6h after it closes")).to_be_visible()
+        await page.get_by_label("Window").select_option("day 2026-11-30")
+        await expect(page.get_by_text("by eu-1 without us after the deadline")).to_be_visible()
+        await page.unroute_all(behavior="ignoreErrors")
+        await page.goto("about:blank")
+
+
 async def test_the_last_hour_in_graphs(ring: LocalRing, page: Page) -> None:
     await page.goto(f"{ring['eu'].url}/#/graphs")
     await expect(page.locator("canvas")).to_have_count(5)

@@ -160,3 +160,17 @@ async def test_shard_that_is_empty_without_a_partitioned_agent_follows_the_other
     finals.ring.heal()
     assert await finals.assert_whole("us", "partial", day, ranked(SECOND)) == digest
     assert not (await finals.final("us", "partial", day))["conflict"]
+
+
+async def test_cli_sets_shows_and_removes_the_option(finals):
+    await finals.board("edited")
+    for value, is_shown in (("90m", True), ("never", False)):
+        window = f"day,certify_after={value}"
+        assert (await cli(finals, "board", "update", "edited", "--window", window)).exit_code == 0
+        shown = json.loads((await cli(finals, "board", "show", "edited", "--json")).stdout)
+        assert shown["definition"]["windows"][0].get("certify_after") == (
+            value if is_shown else None
+        )
+        assert (
+            "certify_after" in (await cli(finals, "board", "show", "edited")).output
+        ) == is_shown

@@ -40,6 +40,16 @@ def test_final_has_exactly_the_entries_in_order(rows, problems):
     assert len([*wrong_finals(contest_with(Served(0, 0, "aa", len(rows), rows)), [])]) == problems
 
 
+@pytest.mark.parametrize(
+    ("has_deadline", "absent", "agreed", "problems"),
+    [(True, "eu", 2, 0), (True, "us", 2, 1), (True, "eu", 1, 1), (False, "eu", 2, 1)],
+)
+def test_deadline_excuses_only_an_absent_minority(has_deadline, absent, agreed, problems):
+    contest = contest_with(Served(0, 0, "aa", 1, ROWS[:1], absent=(absent,), agreed=agreed))
+    contest.has_deadline = has_deadline
+    assert len([*wrong_finals(contest, [])]) == problems
+
+
 def test_later_complete_final_does_not_excuse_an_incomplete_one():
     contest = contest_with(Served(0, 0, "aa", 1, ROWS[:1]), WHOLE)
     assert len([*wrong_finals(contest, loss("b", "ann"))]) == 1

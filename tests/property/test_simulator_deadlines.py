@@ -1,0 +1,24 @@
+"""The simulator certifies by deadline, and its oracle rejects a minority or an early deadline."""
+
+from agent.finals import deadline, steps
+from cluster.simulator import simulate
+
+SEED = 22  # has split votes
+
+
+def test_split_votes_end_with_one_certificate():
+    report = simulate(SEED, theme="deadlines")
+    assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+    assert {"certified by deadline", "votes split"} <= set(report.faults)
+
+
+def test_proposal_by_a_minority_is_noticed(monkeypatch):
+    monkeypatch.setattr(deadline, "_minority", lambda state, _: tuple(state.ring.names()[1:]))
+    assert "proposes" in str(simulate(SEED, theme="deadlines").problems)
+
+
+def test_ignored_deadline_is_noticed(monkeypatch):
+    for module in (deadline, steps):
+        monkeypatch.setattr(module, "deadline_ms", lambda _space, _state: 0)
+    reports = (simulate(seed, theme="deadlines") for seed in range(10))
+    assert any("before its deadline" in str(report.problems) for report in reports)
