@@ -26,7 +26,7 @@ from bench.world import Scale
 from cluster.local_ring.latency import Latencies, Prober
 
 BASELINE = "4d0c380"
-PLAYERS_MAX = 100_000
+PLAYERS_MAX = 50_000
 HOMES = 2  # the regions that stay connected, each with its share of the players
 BATCH, SLICE = 1_000, 10_000  # results per request, and between waits for replication
 FIRST_DATA_BYTES = 20_000  # more than probes and idle exchanges send in many seconds
