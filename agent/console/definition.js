@@ -65,10 +65,10 @@ function parsed(text) {
 
 function Name({ name, setName }) {
   return html`<label>Name
-      <input required maxlength="64" pattern="[a-z0-9._\\-]+" aria-describedby="name-form"
+      <input required maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*" aria-describedby="name-form"
         value=${name} onInput=${(event) => setName(event.target.value)} />
     </label>
-    <small id="name-form">a to z, 0 to 9, dot, dash and underscore</small>`;
+    <small id="name-form">a to z and 0 to 9, then also dot, dash and underscore</small>`;
 }
 
 function Choices({ fields, fixed, change }) {
