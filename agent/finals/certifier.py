@@ -207,6 +207,12 @@ class Certifier:
     def status(self) -> FinalsStatus:
         """How many windows wait, and for which agents."""
         now, windows = time.monotonic(), self._pending.values()
+        trouble = self._loop.error
+        if missing := sum(window.is_missing(now) for window in windows):
+            trouble = trouble or (
+                f"no reachable agent has the rows of {missing} certified windows; start an agent"
+                " that has them, restore a backup or run 'tallyring certify --revise'"
+            )
         return FinalsStatus(
             len(windows),
             Counter(name for window in windows for name in window.waits),
@@ -214,7 +220,7 @@ class Certifier:
             sum(window.disagrees(now) for window in windows),
             sum(late.members > 0 for late in self._copies.late.values()),
             len(self._conflicts | self._shard_conflicts),
-            self._loop.error,
+            trouble,
         )
 
     def report_shard_conflict(self, space: bytes) -> None:
@@ -437,6 +443,8 @@ class Certifier:
                     return copied is not None
                 case FetchRows(certificate):
                     fetched = await self._copies.get(space, certificate)
+                    since = window.missing_since or time.monotonic()
+                    window.missing_since = None if fetched else since
                     self.counts.fetched += fetched
                     self._late_due = self._late_due or fetched
                     return fetched

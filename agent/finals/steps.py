@@ -40,6 +40,7 @@ if TYPE_CHECKING:  # the decisions need no store
     from agent.store.committer import Commit
 
 DISAGREE_S = 300.0  # digests that differ for so long are an alarm
+MISSING_S = 300.0  # rows that no peer has provided for so long are a problem
 
 
 class Copied(NamedTuple):
@@ -91,6 +92,7 @@ class PendingWindow:
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
     fetching: whether the rows of its certificate are not here yet.
+    missing_since: when a fetch of them first failed; by a steady clock.
     orders: by digest, the order of the standings that were frozen with it.
     """
 
@@ -101,6 +103,7 @@ class PendingWindow:
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
     fetching: bool = False
+    missing_since: float | None = None
     orders: dict[bytes, Order] = field(default_factory=dict)
 
     def begin_sum(self, state: State) -> DigestSum:
@@ -112,6 +115,11 @@ class PendingWindow:
         """Discard the copy that a step has shown to be out of date."""
         if step == Step.THAW or (step == Step.FREEZE and not stored):
             self.copied.clear()
+
+    def is_missing(self, now_s: float) -> bool:
+        """Whether no peer has provided the rows for too long."""
+        since = self.missing_since
+        return self.fetching and since is not None and now_s - since >= MISSING_S
 
     def disagrees(self, now_s: float) -> bool:
         """Whether digests have differed for too long."""

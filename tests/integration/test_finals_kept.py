@@ -13,6 +13,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE
 from agent.entry import Entry
+from agent.finals import steps
 from agent.finals.copies import Copies
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
@@ -165,6 +166,26 @@ async def test_rows_of_a_final_are_fetched_once_each_over_a_link_that_fails(
 
         await eventually(has_rows)
     assert arrived == list(range(CHUNKS))
+
+
+async def test_status_reports_rows_that_no_peer_provides(tmp_path, monkeypatch):
+    fetch, is_back = FinalCalls.fetch, asyncio.Event()
+
+    async def fetch_when_back(*arguments):
+        return await fetch(*arguments) if is_back.is_set() else None
+
+    monkeypatch.setattr(FinalCalls, "fetch", fetch_when_back)
+    monkeypatch.setattr(steps, "MISSING_S", 0)
+    async with ring_of(tmp_path, ("a",)) as ring:
+        await with_cup(ring)
+        await fill(ring.agents["a"], 1)
+        ring.clock.ms = CLOSED
+        await certified(ring)
+        b = await ring.start("b")
+        await eventually(lambda: "no reachable agent has the rows" in b.certifier.status().trouble)
+        is_back.set()
+        await eventually(lambda: b.certifier.status().trouble, equals="")
+        assert await rows(b)
 
 
 async def test_a_final_is_certified_while_members_are_banned(
