@@ -124,6 +124,8 @@ def merged_certificate(
     known = [part for part in parts if part is not None]
     newest = max(known, key=lambda part: (part.version, part.began_at or "", bool(part.without)))
     names = [part.agents for part in known if isinstance(part.agents, list)]
+    # An empty shard that has expired stays at its version, but excludes nobody's entries.
+    exclusions = [part.without for part in known if part.members or part.version == newest.version]
     everywhere = set.intersection(*(set(part.certified_at) for part in known))
     return msgspec.structs.replace(
         newest,
@@ -131,7 +133,7 @@ def merged_certificate(
         hash=combined_hash.hex(),
         members=sum(part.members for part in known),
         agents=sorted({*chain(*names)}) if len(names) == len(known) else newest.agents,
-        without=sorted({*chain(*(part.without for part in known))}),
+        without=sorted({*chain(*exclusions)}),
         certified_at={
             name: max(part.certified_at[name] for part in known) for name in sorted(everywhere)
         },

@@ -333,6 +333,9 @@ def _vote_for_frozen(
     mine = final.said(Kind.FROZEN, state.agent) or b""
     frozen, order = mine[:DIGEST_BYTES], None
     if has_shards and (order := _frozen_order(space, pending, state, frozen, digest)) is None:
+        unanimous = replace(final, absent=())
+        if next_step(unanimous, state.agent, state.ring.names(), digest, {}, held) == Step.THAW:
+            return Say(Step.THAW, SayFinal(space, Kind.FROZEN, 0, b""))
         return Wait()
     proposal = _certificate(mine, replace(final, absent=()), state, held, order)
     return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote_body(frozen, proposal)))

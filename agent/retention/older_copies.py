@@ -17,5 +17,6 @@ def older_copies(database: Path) -> list[Path]:
     copies = [*folder.glob("snapshots/snapshot-*"), *folder.glob(f"{name}.before-restore-*")]
     if shard := _SHARD_FOLDER.fullmatch(folder.name):
         former = [each for each in folder.parent.glob("shard-*") if not each.match(f"*{shard[1]}")]
-        copies += [path for each in (folder.parent, *former) for path in each.glob(f"{name}*")]
+        for each in (folder.parent, *former):
+            copies += [*each.glob(f"{name}*"), *each.glob("snapshots/snapshot-*")]
     return sorted(copies)

@@ -56,6 +56,7 @@ async def test_purged_waits_for_every_file_of_every_shard_during_a_stream():
 
 def test_snapshots_and_replaced_databases_are_older_copies(tmp_path):
     older = [
+        "shard-0-of-2/snapshots/snapshot-1",
         "shard-0-of-2/tallyring.db",
         "shard-1-of-4/snapshots/snapshot-1",
         "shard-1-of-4/tallyring.db.before-restore-1",
