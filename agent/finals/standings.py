@@ -25,7 +25,7 @@ from agent.boards.final_rows import (
 from agent.boards.rules.base import Standing
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.replica.state import State
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.reads import Snapshot
 
 PAGE_CELLS = 1_000
 LATE_SHOWN_MAX = 1_000
@@ -52,7 +52,7 @@ class Pace:
 
 
 def standings(
-    snapshot: SqliteSnapshot, placed: BoardWindow, state: State, pace: Paced
+    snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced
 ) -> Iterator[tuple[bytes, Standing]]:
     """Read every member of a window with its standing, by name; without erased ones.
 
@@ -85,7 +85,7 @@ class Summed(NamedTuple):
     lsn: int
 
 
-def summed(snapshot: SqliteSnapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
+def summed(snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
     """The sum over the digests of a window's standings."""
     total, members = 0, 0
     for name, standing in standings(snapshot, placed, state, pace):
@@ -100,9 +100,7 @@ class Ordered:
     Banned members are not among the rows, but in the sum.
     """
 
-    def __init__(
-        self, snapshot: SqliteSnapshot, placed: BoardWindow, state: State, pace: Paced
-    ) -> None:
+    def __init__(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> None:
         self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         self._placed = placed
         self.summed = Summed(0, 0, snapshot.newest_lsn)
@@ -112,7 +110,7 @@ class Ordered:
             self._db.close()
             raise
 
-    def _fill(self, snapshot: SqliteSnapshot, state: State, pace: Paced) -> None:
+    def _fill(self, snapshot: Snapshot, state: State, pace: Paced) -> None:
         db, encoding, board = self._db, self._placed.encoding, self._placed.board.name
         db.execute("CREATE TABLE rows (score INTEGER, tie INTEGER, reached INTEGER, member BLOB)")
         db.execute("BEGIN")
@@ -175,7 +173,7 @@ NOTHING_LATE = LateList(0, (), 0)
 
 
 def differences(
-    snapshot: SqliteSnapshot,
+    snapshot: Snapshot,
     placed: BoardWindow,
     state: State,
     rows: Iterable[FinalRow],
@@ -220,7 +218,7 @@ def differences(
     return LateList(count, tuple(shown), snapshot.newest_lsn, frozenset(writers))
 
 
-def entry_writers(snapshot: SqliteSnapshot, space: bytes, member: bytes) -> Iterator[int]:
+def entry_writers(snapshot: Snapshot, space: bytes, member: bytes) -> Iterator[int]:
     """Yield the incarnations that wrote a member's entries; later adjustments are not entries."""
     for row in snapshot.rows_of_member(space, member, WRITER_CELLS_MAX):
         if row.slot[0] in KINDS_OF_REPLICA:

@@ -18,7 +18,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, shape_prefix
 from agent.replica.state import State
 from agent.store.finals import final_in
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.reads import Snapshot
 
 
 class Look(NamedTuple):
@@ -37,7 +37,7 @@ class Look(NamedTuple):
 
 
 def look(
-    snapshot: SqliteSnapshot,
+    snapshot: Snapshot,
     state: State,
     now_ms: int,
     damaged: Iterable[Key],
@@ -83,7 +83,7 @@ def look(
 
 
 def _discarded(
-    snapshot: SqliteSnapshot, state: State, spaces: Sequence[bytes], due: Sequence[DueMark]
+    snapshot: Snapshot, state: State, spaces: Sequence[bytes], due: Sequence[DueMark]
 ) -> list[bytes]:
     """The uncertified windows that expire, if an earlier definition may have certified them."""
     upto = {mark.series: mark.window.id for mark in due if mark.kind == Kind.COLLECTED}
@@ -104,7 +104,7 @@ def _discarded(
     return discarded
 
 
-def passing_marks(snapshot: SqliteSnapshot, spaces: Iterable[bytes]) -> list[Key]:
+def passing_marks(snapshot: Snapshot, spaces: Iterable[bytes]) -> list[Key]:
     """The marks about the finals of collected spaces that are deleted with them."""
     return [
         (MARKS_SPACE, space, slot)
@@ -115,7 +115,7 @@ def passing_marks(snapshot: SqliteSnapshot, spaces: Iterable[bytes]) -> list[Key
 
 
 def _waiting(
-    snapshot: SqliteSnapshot,
+    snapshot: Snapshot,
     spaces: Sequence[bytes],
     state: State,
     now_ms: int,
@@ -147,7 +147,7 @@ def _waiting(
     return min(waiting, default="")
 
 
-def _is_whole(snapshot: SqliteSnapshot, key: Key) -> bool:
+def _is_whole(snapshot: Snapshot, key: Key) -> bool:
     """Whether a damaged cell was repaired or deleted."""
     stored = snapshot.cell(key)
     return stored is None or is_intact(Stored(*stored, 0))

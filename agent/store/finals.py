@@ -17,6 +17,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.store.lookup import above
+from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
 
 
@@ -52,7 +53,7 @@ def keep_or_discard(
     return True
 
 
-def final_in(snapshot: SqliteSnapshot, space: bytes) -> Final:
+def final_in(snapshot: Snapshot, space: bytes) -> Final:
     """What is said about the final of the window in a space."""
     return final_of(snapshot.slots_of(MARKS_SPACE, space))
 

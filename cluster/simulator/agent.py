@@ -38,7 +38,7 @@ from agent.replica.state import Alarms, State
 from agent.startup.identity import Evidence, StartRecord, decide
 from agent.store.committer import Committer
 from agent.store.identity import Identity
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.reads import Snapshot
 from cluster.simulator.disk import Disk
 from cluster.simulator.following import Certifying
 from cluster.simulator.script import Settings
@@ -379,11 +379,11 @@ class SimulatedAgent:
         """What a crash does to a disk beside ending the process (rules A, Y)."""
         disk.died(chance)
 
-    def snapshot(self) -> SqliteSnapshot:
+    def snapshot(self) -> Snapshot:
         """The state for a request, as of now."""
         return self.disk.snapshot()
 
-    def serve(self, request: Request) -> tuple[SqliteSnapshot, dict[Key, Value]]:  # noqa: ARG002
+    def serve(self, request: Request) -> tuple[Snapshot, dict[Key, Value]]:  # noqa: ARG002
         """The state for the reply to a request, and its cells as written."""
         return self.disk.snapshot(), self.disk.values()
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import reduce
 from itertools import islice
 from operator import xor
-from typing import cast
 
 from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
@@ -43,7 +42,7 @@ from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.identity import Identity, Life
 from agent.store.mend import flips_of
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.reads import Snapshot
 
 SPAN_ENTRIES, SPANS_MAX = 2, 8  # small, so that short logs have spans, also combined ones
 
@@ -334,20 +333,20 @@ class MemoryStore:
         held = self.finals.get(space, {})
         return {each: members for each, (_, members) in held.items() if members is not None}
 
-    def snapshot(self) -> SqliteSnapshot:
+    def snapshot(self) -> Snapshot:
         """One consistent state, which later commits do not change."""
         implied = frozenset() if self._lacks_records else frozenset(self._implied)
         log = list(self._log.items())
         return MemorySnapshot(
             dict(self._rows), log, dict(self._prints), self._state, implied, self._stamps
-        ).as_sqlite()
+        )
 
     def close(self) -> None:
         """Nothing to close."""
 
 
 class MemorySnapshot:
-    """One consistent state of a MemoryStore: the same reads as SqliteSnapshot."""
+    """One consistent state of a MemoryStore: an implementation of `Snapshot`."""
 
     def __init__(
         self,
@@ -365,10 +364,6 @@ class MemorySnapshot:
         self._log = log
         self.state = state
         self.newest_lsn = state.lsn
-
-    def as_sqlite(self) -> SqliteSnapshot:
-        """This snapshot: it has the same reads, which tests/integration/test_store.py checks."""
-        return cast("SqliteSnapshot", self)
 
     @property
     def vv(self) -> Mapping[int, int]:
@@ -449,10 +444,14 @@ class MemorySnapshot:
         """All cells of one member, as (slot, value)."""
         return [(row.slot, row.value) for row in self.rows_in(space) if row.member == member]
 
+    def rows_of_member(self, space: bytes, member: bytes, limit: int) -> list[Row]:
+        """The first cells of one member, by slot."""
+        return [row for row in self.rows_in(space) if row.member == member][:limit]
+
     def slots_from(
         self, space: bytes, member: bytes, prefix: bytes, after: bytes, limit: int
     ) -> list[tuple[bytes, Value]]:
-        """The next of a member's cells whose slots begin with `prefix`: see SqliteSnapshot."""
+        """The next of a member's cells whose slots begin with `prefix`."""
         slots = self.slots_of(space, member)
         return [cell for cell in slots if cell[0].startswith(prefix) and cell[0] > after][:limit]
 

@@ -31,7 +31,7 @@ from agent.replica.state import Outcome, State
 from agent.replica.write_batch import WriteBatch
 from agent.startup.identity import Evidence, StartRecord
 from agent.store.identity import Identity
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.reads import Snapshot
 from cluster.simulator import final_rules, sketch
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.disk import Disk
@@ -128,7 +128,7 @@ class WithoutRules(SimulatedAgent):
     ) -> None:
         self.omit = settings.omit
         self._begun_ms = 0
-        self._heard_at: dict[int, tuple[SqliteSnapshot, dict[Key, Value]]] = {}
+        self._heard_at: dict[int, tuple[Snapshot, dict[Key, Value]]] = {}
         super().__init__(name, place, disk, settings, chance, seen)
 
     @classmethod
@@ -200,13 +200,13 @@ class WithoutRules(SimulatedAgent):
             return self.state.fences.get(sender.inc, NO_BOOT)
         return super().fence(sender, now_ms)
 
-    def snapshot(self) -> SqliteSnapshot:
+    def snapshot(self) -> Snapshot:
         """Rule P."""
         if "P" in self.omit:
-            return _Mixed(self.disk, shuffled=True).as_sqlite()
+            return _Mixed(self.disk, shuffled=True)
         return super().snapshot()
 
-    def serve(self, request: Request) -> tuple[SqliteSnapshot, dict[Key, Value]]:
+    def serve(self, request: Request) -> tuple[Snapshot, dict[Key, Value]]:
         """Rules P and S: rows of the request's time, with the vector of now."""
         if "S" in self.omit and request.sender.log in self._heard_at:
             return self._heard_at[request.sender.log]
@@ -225,7 +225,7 @@ class WithoutRules(SimulatedAgent):
         """Rules C and S."""
         super().hear(self._on_my_log(request), now_ms)
         if "S" in self.omit:
-            mixed = _Mixed(self.disk, shuffled=False, vector_of=self.disk).as_sqlite()
+            mixed = _Mixed(self.disk, shuffled=False, vector_of=self.disk)
             self._heard_at[request.sender.log] = (mixed, self.disk.values())
 
     def answer(self, request: Request, now_ms: int) -> Reply | None:
