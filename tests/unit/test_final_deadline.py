@@ -3,7 +3,6 @@
 import msgpack
 import pytest
 
-from agent.api.certificates import CertificateAnswer, merged_certificate
 from agent.boards.definition import changeable
 from agent.boards.final_blockers import waits_of
 from agent.boards.finals import Certificate, Final, Said, Step, frozen_body, vote_body, vote_in
@@ -14,6 +13,7 @@ from agent.finals.steps import PendingWindow, Say, _vote_for_frozen
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.board_changes import Define, Reset
 from agent.replica.ring_changes import Announce
+from agent.service.finals.certificates import CertificateAnswer, merged_certificate
 from cluster.commands.board import _window
 from tests.unit.core_agents import meet, three
 from tests.unit.test_score_formats import defined, refusal
