@@ -16,6 +16,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from agent.shards import shard_of
 from cluster.checker.scores import check_everything
 from cluster.expected import BoardSpec, Expectation
 from cluster.local_ring.agent import LocalAgent
@@ -23,6 +24,7 @@ from cluster.local_ring.ring import LocalRing, RingError
 from tests.waiting import eventually
 
 POLL_S = 0.02
+LISTENS = "0A"  # the state of a socket in /proc/net/tcp
 TRACEBACK = "Traceback (most recent call last)"
 SETTINGS: dict[str, dict[str, Any]] = {
     "gossip": {"backoff_max_s": 0.5, "interval_s": 0.2},
@@ -32,12 +34,38 @@ SETTINGS: dict[str, dict[str, Any]] = {
 SUM = BoardSpec("b", "sum", ties="member")
 
 
+def members(shard: int, count: int, shards: int = 2, prefix: str = "m") -> list[str]:
+    """The first names that belong to one shard of a ring with `shards` shards."""
+    names = (f"{prefix}{number}" for number in range(10_000))
+    return [name for name in names if shard_of(name.encode(), shards) == shard][:count]
+
+
+def process_at(port: int) -> int:
+    """The process that listens on a port."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    sockets = {row[9] for row in rows if (int(row[1][-4:], 16), row[3]) == (port, LISTENS)}
+    for handle in Path("/proc").glob("[0-9]*/fd/*"):
+        try:
+            if str(handle.readlink()) in {f"socket:[{inode}]" for inode in sockets}:
+                return int(handle.parts[2])
+        except OSError:
+            continue
+    raise AssertionError(f"no process listens on port {port}")
+
+
+async def ask(
+    session: aiohttp.ClientSession, method: str, url: str, body: Any = None
+) -> tuple[int, Any]:
+    """Send a JSON request to any process, and return the status and document of its response."""
+    async with session.request(method, url, json=body) as response:
+        return response.status, await response.json(content_type=None)
+
+
 async def answer(
     session: aiohttp.ClientSession, agent: LocalAgent, method: str, path: str, body: Any = None
 ) -> tuple[int, dict[str, Any]]:
     """Status and document of any answer."""
-    async with session.request(method, agent.url + path, json=body) as response:
-        return response.status, await response.json(content_type=None)
+    return await ask(session, method, agent.url + path, body)
 
 
 async def send(

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 
 import aiohttp
 
-from agent.shards import shard_of
 from cluster.commands.final_export import verify
 from cluster.local_ring.ring import LocalRing
 from tests.integration.local_ring_rig import all_met
@@ -15,11 +14,6 @@ from tests.integration.regions_rig import SETTINGS, Regions, at
 from tests.waiting import eventually
 
 POLL_S = 0.05
-
-
-def members(shard, count, shards=2):
-    names = (f"m{number}" for number in range(1_000))
-    return [name for name in names if shard_of(name.encode(), shards) == shard][:count]
 
 
 def ranked(scores):

@@ -20,9 +20,9 @@ from agent.service.dispatch import Action, dispatch
 from agent.service.tokens import LOOPBACK
 from agent.store.manual_clock import ManualClock
 from tests.integration.api_rig import CALL_PEERS, config_of, start_agent
+from tests.integration.local_ring_rig import members
 from tests.integration.loops import running_loops
 from tests.integration.projection_rig import valkey
-from tests.integration.sharded_finals_rig import members
 from tests.waiting import eventually
 
 ACTIONS = {

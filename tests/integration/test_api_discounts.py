@@ -3,8 +3,8 @@
 import pytest
 
 from cluster.local_ring.ring import LocalRing
-from tests.integration.local_ring_rig import SETTINGS
-from tests.integration.test_shards import ask, session  # noqa: F401 -- a fixture
+from tests.integration.local_ring_rig import SETTINGS, ask
+from tests.integration.test_shards import session  # noqa: F401 -- a fixture
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -7,8 +7,9 @@ import pytest
 import pytest_asyncio
 
 from agent.store import manual_clock
+from tests.integration.local_ring_rig import members
 from tests.integration.regions_rig import at
-from tests.integration.sharded_finals_rig import members, ranked, running_finals
+from tests.integration.sharded_finals_rig import ranked, running_finals
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -25,7 +25,7 @@ from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
-from tests.integration.local_ring_rig import SETTINGS
+from tests.integration.local_ring_rig import SETTINGS, ask
 from tests.waiting import eventually
 
 MEMBERS = [f"m{number}" for number in range(40)]
@@ -59,8 +59,7 @@ class Scores:
     async def ask(self, url: str, path: str, body: Any = None, method: str = "") -> Any:
         """Status and answer."""
         method = method or ("GET" if body is None else "POST")
-        async with self._session.request(method, url + path, json=body) as response:
-            return response.status, await response.json(content_type=None)
+        return await ask(self._session, method, url + path, body)
 
     def entries(self) -> Entries:
         """One for each member, each with a key of its own."""

@@ -14,7 +14,7 @@ from tallyring.redis import AsyncReader
 
 from cluster.local_ring.agent import has_loopback_addresses
 from tests.integration.command_rig import Cli
-from tests.integration.test_shards import process_at
+from tests.integration.local_ring_rig import process_at
 from tests.integration.tls_rig import POLL_S, one_port_ring, ranked
 from tests.unit.documents import page
 from tests.waiting import eventually

@@ -15,8 +15,8 @@ from agent.ranks.client import RankClient
 from agent.ranks.keys import watermark_in
 from cluster.local_ring import rank_servers
 from cluster.local_ring.ring import LocalRing
-from tests.integration.local_ring_rig import SETTINGS
-from tests.integration.test_shards import SHARDS, ask, members, process_at
+from tests.integration.local_ring_rig import SETTINGS, ask, members, process_at
+from tests.integration.test_shards import SHARDS
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -122,26 +122,28 @@ async def test_rank_of_a_score_and_ranks_without_details(region):
     await region.write("dry", [{"member": f"m{n}", "score": n} for n in (90, 50, 10)])
     response = await region.ok("dry/rank?score=60")
     assert (response["rank"], response["total"]) == (2, 3)
-    await region.write("dry", [{"member": members(3, 1)[0], "score": 99, "data": 5}])
+    await region.write("dry", [{"member": members(3, 1, SHARDS)[0], "score": 99, "data": 5}])
     for details, data in (("true", 5), ("false", None)):
-        response = await region.ok(f"dry/entries/{members(3, 1)[0]}?details={details}")
+        response = await region.ok(f"dry/entries/{members(3, 1, SHARDS)[0]}?details={details}")
         assert (response["rank"], response["data"]) == (1, data)
     for query, status in (("", 400), ("score=", 400), ("score=x", 400), (f"score={2**60}", 422)):
         assert (await region.request(f"dry/rank?{query}"))[0] == status
 
 
 async def test_ranks_outlive_a_shard_but_not_its_sorted_set(region):
-    scores = {name: n + 1 for shard in range(SHARDS) for n, name in enumerate(members(shard, 2))}
+    scores = {
+        name: n + 1 for shard in range(SHARDS) for n, name in enumerate(members(shard, 2, SHARDS))
+    }
     for board in ("sparse", "down"):
         await region.ok(board, "PUT", {"rule": "sum", "ties": "member"})
-    await region.write("sparse", [{"member": members(0, 1)[0], "add": 1}])
+    await region.write("sparse", [{"member": members(0, 1, SHARDS)[0], "add": 1}])
     position = await region.write("down", [{"member": m, "add": n} for m, n in scores.items()])
     expected = expected_rows(scores, scores, "member", "high")
     with region.killed(1):
         await assert_reads(region, "down", expected)
         assert (await region.ok("sparse/entries"))["total"] == 1
         before = await region.ok(f"down/entries?after={position}")
-        await region.write("sparse", [{"member": members(0, 1)[0], "add": 1}])
+        await region.write("sparse", [{"member": members(0, 1, SHARDS)[0], "add": 1}])
         redis = RankClient(region.agent.redis_url, 5.0, 1, shard=1)
         frozen_ms = watermark_in(*await redis.hashes([redis.keys.watermark])).as_of["eu"]
 
@@ -171,7 +173,7 @@ async def test_ranks_outlive_a_shard_but_not_its_sorted_set(region):
 
 async def test_a_write_to_a_lost_set_does_not_yield_a_partial_board(region):
     await region.ok("lost", "PUT", {"rule": "sum"})
-    entries = [{"member": name, "add": 1} for name in members(2, 5)]
+    entries = [{"member": name, "add": 1} for name in members(2, 5, SHARDS)]
     await region.write("lost", entries)
     redis = RankClient(region.agent.redis_url, 5.0, 1, shard=2)
     assert await redis.command("UNLINK", redis.keys.board("lost", "all")) == 1

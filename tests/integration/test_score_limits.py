@@ -12,9 +12,8 @@ from agent.service.boards import score_limits
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api_rig import page, running_api
-from tests.integration.local_ring_rig import SETTINGS
+from tests.integration.local_ring_rig import SETTINGS, ask
 from tests.integration.projection_rig import KEYS, rig
-from tests.integration.test_shards import ask
 from tests.waiting import eventually
 
 KEY, META = KEYS.board("points", "all"), KEYS.meta("points", "all")

@@ -11,8 +11,8 @@ from agent.service.dispatch import Missing
 from cluster.commands.ring import _confirmed
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
-from tests.integration.local_ring_rig import SETTINGS
-from tests.integration.test_shards import ask, session  # noqa: F401 -- a fixture
+from tests.integration.local_ring_rig import SETTINGS, ask
+from tests.integration.test_shards import session  # noqa: F401 -- a fixture
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

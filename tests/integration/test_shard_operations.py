@@ -4,7 +4,8 @@ import json
 
 from agent.boards.final_rows import CHUNK_ROWS
 from cluster.local_ring.ring import LocalRing
-from tests.integration.test_shards import NEXT_DAY, NOON, ask
+from tests.integration.local_ring_rig import ask
+from tests.integration.test_shards import NEXT_DAY, NOON
 from tests.waiting import eventually
 
 FINAL = "boards/cup/windows/day:2026-11-30/final"

@@ -23,17 +23,15 @@ from tallyring.errors import Unavailable, refusal
 from agent.config import load
 from agent.gossip.ring_secret import shard_token
 from agent.region.shard_client import PATH, SHARD
-from agent.shards import shard_of
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
-from tests.integration.local_ring_rig import SETTINGS
+from tests.integration.local_ring_rig import SETTINGS, ask, members, process_at
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SHARDS = 4
 NOON, NEXT_DAY = "2026-11-30T12:00:00Z", "2026-12-01T13:00:00Z"
-LISTENS = "0A"  # the state of a socket in /proc/net/tcp
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -49,33 +47,6 @@ async def session() -> AsyncIterator[aiohttp.ClientSession]:
         yield opened
 
 
-def members(shard: int, number: int, prefix: str = "m") -> list[str]:
-    """The first names of a shard."""
-    names = (f"{prefix}{each}" for each in range(10_000))
-    found = [name for name in names if shard_of(name.encode(), SHARDS) == shard]
-    return found[:number]
-
-
-def process_at(port: int) -> int:
-    """The process that listens on a port."""
-    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    sockets = {row[9] for row in rows if (int(row[1][-4:], 16), row[3]) == (port, LISTENS)}
-    for handle in Path("/proc").glob("[0-9]*/fd/*"):
-        try:
-            if str(handle.readlink()) in {f"socket:[{inode}]" for inode in sockets}:
-                return int(handle.parts[2])
-        except OSError:
-            continue
-    raise AssertionError(f"no process listens on port {port}")
-
-
-async def ask(
-    session: aiohttp.ClientSession, method: str, url: str, body: Any = None
-) -> tuple[int, Any]:
-    async with session.request(method, url, json=body) as response:
-        return response.status, await response.json(content_type=None)
-
-
 async def define(session: aiohttp.ClientSession, region: LocalAgent, board: str) -> None:
     url = f"{region.urls[-1]}/v1/boards/{board}"
     status, said = await ask(session, "PUT", url, {"rule": "sum", "ties": "member"})
@@ -88,7 +59,7 @@ async def test_any_process_takes_any_request(
     await define(session, region, "cup")
     want, position = dict[str, int](), ""
     for at, url in enumerate(region.urls):
-        names = [name for shard in range(SHARDS) for name in members(shard, 5)]
+        names = [name for shard in range(SHARDS) for name in members(shard, 5, SHARDS)]
         entries: list[dict[str, Any]]
         entries = [{"member": name, "add": at * 10 + n + 1} for n, name in enumerate(names)]
         status, said = await ask(
@@ -113,7 +84,7 @@ async def test_a_refused_entry_is_named_by_its_place_in_the_request(
 ) -> None:
     await define(session, region, "named")
     url = f"{region.url}/v1/boards/named/entries"
-    (one,), (other,) = members(0, 1), members(1, 1)  # each shard gets one entry
+    (one,), (other,) = members(0, 1, SHARDS), members(1, 1, SHARDS)  # each shard gets one entry
     bad = [{"member": one, "add": 2**60}, {"member": other, "add": 2**60}]
     _, said = await ask(session, "POST", url, {"entries": bad})
     assert [each["index"] for each in said["errors"]] == [0, 1]
@@ -127,7 +98,7 @@ async def test_a_good_entry_beside_a_refused_one_is_to_be_sent_again(
     region: LocalAgent, session: aiohttp.ClientSession
 ) -> None:
     await define(session, region, "beside")
-    (erased, good), (other,) = members(1, 2, "erased-"), members(2, 1)
+    (erased, good), (other,) = members(1, 2, SHARDS, "erased-"), members(2, 1, SHARDS)
     assert (await ask(session, "DELETE", f"{region.url}/v1/members/{erased}"))[0] == 200
     entries = [{"member": name, "add": 1} for name in (good, erased, other)]
     url = f"{region.url}/v1/boards/beside/entries"
@@ -145,7 +116,7 @@ async def test_an_entry_is_the_same_in_whichever_shard(
     url = f"{board}/entries"
     data: dict[str, Any] = {}
     for shard in range(SHARDS):
-        data |= dict(zip(members(shard, 2), ({"car": "red"}, 55), strict=True))
+        data |= dict(zip(members(shard, 2, SHARDS), ({"car": "red"}, 55), strict=True))
     entries = [{"member": name, "score": 1, "data": each} for name, each in data.items()]
     body, media = msgspec.msgpack.encode({"entries": entries}), "application/msgpack"
     async with session.post(url, data=body, headers={"Content-Type": media}) as response:
@@ -154,7 +125,7 @@ async def test_an_entry_is_the_same_in_whichever_shard(
     _, page = await ask(session, "GET", f"{url}?after={said['position']}")
     assert {each["member"]: each["data"] for each in page["entries"]} == data
     for shard in range(SHARDS):
-        (name,) = members(shard, 1)
+        (name,) = members(shard, 1, SHARDS)
         for number in (2**64, -(10**400)):
             for field in ("score", "at"):
                 entry = {"member": name, "score": 1, field: number}
@@ -168,7 +139,7 @@ async def test_a_batch_for_several_boards_is_counted_in_all_shards(
     await define(session, region, "one")
     await define(session, region, "two")
     url = f"{region.url}/v1/entries?partial=true"
-    names = [name for shard in range(SHARDS) for name in members(shard, 1)]
+    names = [name for shard in range(SHARDS) for name in members(shard, 1, SHARDS)]
     entries = [{"board": b, "member": name, "add": 1} for b in ("one", "two") for name in names]
     status, said = await ask(session, "POST", url, {"entries": entries})
     assert (status, said["refused"]) == (200, [])
@@ -182,7 +153,7 @@ async def test_a_head_is_that_of_the_answer(
     region: LocalAgent, session: aiohttp.ClientSession
 ) -> None:
     await define(session, region, "head")
-    (elsewhere,) = members(1, 1)
+    (elsewhere,) = members(1, 1, SHARDS)
     for path in ("ring", "boards/head/windows", f"counters/{elsewhere}"):
         async with session.head(f"{region.url}/v1/{path}") as response:
             assert response.status == 200
@@ -194,7 +165,7 @@ async def test_who_waits_for_another_region_or_a_write_holds_up_nobody(
 ) -> None:
     await define(session, region, "wait")
     url = f"{region.url}/v1/boards/wait/entries"
-    first, second = members(1, 2)
+    first, second = members(1, 2, SHARDS)
     async with asyncio.TaskGroup() as tasks:
         stored = ask(session, "POST", f"{url}?ack=replicated", {"member": first, "add": 1})
         waiting = tasks.create_task(stored)  # there is no other region
@@ -246,7 +217,7 @@ async def test_a_process_that_is_killed_is_back_and_nothing_is_lost_or_doubled(
     await define(session, region, "kept")
     await define(session, region, "ranked")
     url = f"{region.url}/v1/boards/kept/entries"
-    names = [name for shard in range(SHARDS) for name in members(shard, 3)]
+    names = [name for shard in range(SHARDS) for name in members(shard, 3, SHARDS)]
     now_ms = time.time_ns() // 1_000_000
     entries = [{"member": name, "add": 1, "key": f"{name}-1", "at": now_ms} for name in names]
     _, said = await ask(session, "POST", url, {"entries": entries})
@@ -265,7 +236,7 @@ async def test_a_process_that_is_killed_is_back_and_nothing_is_lost_or_doubled(
     status, said = await ask(session, "POST", url, {"entries": again})
     if status == 200 and "refused" in said:
         lost = [each["index"] for each in said["refused"]]
-        assert {names[index] for index in lost} == set(members(2, 3))
+        assert {names[index] for index in lost} == set(members(2, 3, SHARDS))
         assert [said["entries"][index] for index in lost] == [None] * len(lost)
 
     async def counted() -> bool:
@@ -376,7 +347,7 @@ async def test_a_live_top_shows_what_any_shard_counts(
     async with session.get(f"{region.url}/v1/boards/live/live") as stream:
         assert stream.status == 200
         for shard in range(SHARDS):
-            (name,) = members(shard, 1)
+            (name,) = members(shard, 1, SHARDS)
             status, said = await ask(session, "POST", url, {"member": name, "add": 1 + shard})
             assert status == 200, said
             async for line in stream.content:
@@ -389,7 +360,7 @@ async def test_a_backup_has_all_shards(tmp_path: Path, session: aiohttp.ClientSe
     async with LocalRing(["eu"], settings=settings) as ring:
         agent, file = ring["eu"], tmp_path / "eu.backup"
         await define(session, agent, "cup")
-        names = [name for shard in range(SHARDS) for name in members(shard, 5)]
+        names = [name for shard in range(SHARDS) for name in members(shard, 5, SHARDS)]
         entries = [{"member": name, "add": at + 1} for at, name in enumerate(names)]
         url = f"{agent.url}/v1/boards/cup/entries"
         _, said = await ask(session, "POST", url, {"entries": entries})
@@ -423,7 +394,7 @@ async def test_finals_stay_when_not_every_shard_had_members(
         assert (await ask(session, "POST", f"{ring['eu'].url}/v1/clock", {"now": NOON}))[0] == 200
         definition = {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
         assert (await ask(session, "PUT", url, definition))[0] == 200
-        entries = [{"member": name, "add": 1} for name in members(0, 2)]
+        entries = [{"member": name, "add": 1} for name in members(0, 2, SHARDS)]
         assert (await ask(session, "POST", f"{url}/entries", {"entries": entries}))[0] == 200
         await ask(session, "POST", f"{ring['eu'].url}/v1/clock", {"now": NEXT_DAY})
         day = f"{url}/windows/day:2026-11-30"
@@ -439,7 +410,7 @@ async def test_finals_stay_when_not_every_shard_had_members(
 
         await eventually(certified)
         before = await shown()
-        assert [each["member"] for each in before[0]] == members(0, 2)[::-1]
+        assert [each["member"] for each in before[0]] == members(0, 2, SHARDS)[::-1]
         for method, path in (("POST", "/reset"), ("DELETE", "")):
             assert (await ask(session, method, url + path))[0] == 200
             assert await shown() == before, method

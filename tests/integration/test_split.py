@@ -23,9 +23,9 @@ from agent.store.sqlite import SqliteStore
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.command_rig import Cli
-from tests.integration.local_ring_rig import SETTINGS, all_met, refused_start
+from tests.integration.local_ring_rig import SETTINGS, all_met, members, refused_start
 from tests.integration.regions_rig import Regions, at
-from tests.integration.sharded_finals_rig import Finals, members
+from tests.integration.sharded_finals_rig import Finals
 from tests.waiting import eventually
 
 DAYS = [{"name": "all"}, {"name": "day"}]
