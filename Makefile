@@ -32,8 +32,9 @@ PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loads
 
 # What depends on the date or the hour: windows, grace, ends of bans and keys, beside Redis' own clock.
 # TESTS=tests runs everything.
-TESTS ?= $(addprefix tests/integration/test_,$(addsuffix .py,api_actors api_bans api_counting api_live api_reads \
-	api_results api_windows commands member_commands projection_windows))
+TESTS ?= $(addprefix tests/integration/api/test_api_,$(addsuffix .py,actors bans counting live reads results windows)) \
+	$(addprefix tests/integration/,commands/test_commands.py commands/test_member_commands.py \
+	ranks/test_projection_windows.py)
 
 # Older releases of pip ignore this; newer ones pin the build back end with it.
 export PIP_BUILD_CONSTRAINT := constraints.txt
@@ -71,8 +72,8 @@ test-date: $(STAMP)
 	done
 
 # Rings of three regions with four processes each: two of them at a time are enough.
-SHARDED = $(addprefix tests/integration/test_,$(addsuffix .py,bans_ring boards_ring finals_ring idempotency_ring \
-	likes means_ring results_ring ties_ring))
+SHARDED = $(addprefix tests/integration/scoring/test_,$(addsuffix .py,bans_ring boards_ring idempotency_ring \
+	likes means_ring results_ring ties_ring)) tests/integration/finals/test_finals_ring.py
 
 test-shards: PYTEST_WORKERS = 2
 test-shards: $(STAMP)
@@ -103,7 +104,7 @@ docs: $(STAMP)
 typescript: $(STAMP)
 	$(BIN)/python -m tests.unit.client_types
 pictures: $(STAMP)
-	$(BIN)/python -m tests.integration.console_pictures
+	$(BIN)/python -m tests.integration.fixtures.console_pictures
 
 # An environment that works is kept, whoever made it; pip then only adds what is missing.
 # The stamps are written last, so an installation that was interrupted is done again.

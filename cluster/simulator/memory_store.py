@@ -1,6 +1,6 @@
 """In-memory store: holds what was committed, which is what a crash leaves.
 
-It passes the same conformance suite as the SQLite store (tests/integration/test_store.py).
+It passes the same conformance suite as the SQLite store (tests/integration/store/test_store.py).
 """
 
 from __future__ import annotations

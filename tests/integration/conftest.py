@@ -18,10 +18,10 @@ from agent.ranks.embedded import (
     version_of,
     wheel_binary,
 )
-from tests.integration.api_rig import Api, is_ready, running_api
-from tests.integration.projection_rig import Rig, rig, valkey
-from tests.integration.regions_rig import Regions, three_regions
-from tests.integration.store_rig import SqliteBench
+from tests.integration.fixtures.api_rig import Api, is_ready, running_api
+from tests.integration.fixtures.projection_rig import Rig, rig, valkey
+from tests.integration.fixtures.regions_rig import Regions, three_regions
+from tests.integration.fixtures.store_rig import SqliteBench
 from tests.waiting import eventually
 
 WHEEL = "valkey of the wheel"

@@ -13,7 +13,7 @@ from agent.api.http.openapi import codes_of, encoded
 from agent.api.http.problem import CODES, problem_of
 from agent.api.routes import ROUTES
 from agent.errors import Refused, Unavailable
-from tests.integration.json_schema import faults
+from tests.integration.fixtures.json_schema import faults
 
 DOCUMENT: dict[str, Any] = msgspec.json.decode(encoded(ROUTES))
 

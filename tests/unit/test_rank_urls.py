@@ -10,7 +10,7 @@ from agent.errors import ConfigError
 from agent.ranks.client import RankClient
 from agent.ranks.primary import Servers
 from agent.ranks.rank_store import RankStore
-from tests.integration.projection_rig import config_of
+from tests.integration.fixtures.projection_rig import config_of
 
 
 def test_one_address_is_left_as_it_is() -> None:

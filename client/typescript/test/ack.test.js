@@ -1,4 +1,4 @@
-// Run by tests/integration/test_client_ack.py, which passes the URLs of an agent with a second
+// Run by tests/integration/clients/test_client_ack.py, which passes the URLs of an agent with a second
 // region, an agent without one, and a closed port.
 import assert from "node:assert/strict";
 import { test } from "node:test";

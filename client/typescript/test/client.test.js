@@ -1,4 +1,4 @@
-// Run by tests/integration/test_client_typescript.py, which passes the URLs of two regions, a lossy
+// Run by tests/integration/clients/test_client_typescript.py, which passes the URLs of two regions, a lossy
 // link to the first, and a closed port. Most tests use one region: after a failover they would race
 // with replication.
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-// Run by tests/integration/test_client_tls.py.
+// Run by tests/integration/clients/test_client_tls.py.
 import assert from "node:assert/strict";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";

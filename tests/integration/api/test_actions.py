@@ -1,0 +1,236 @@
+"""Every action runs without HTTP on two shards, and the dispatcher enforces its access rule."""
+
+import pkgutil
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from importlib import import_module
+
+import msgspec
+import pytest
+
+import agent.service
+from agent import shards
+from agent.api.routes import ROUTES
+from agent.entry import time_ms
+from agent.errors import NotFound, Refused
+from agent.limits import TIME_MS_MAX
+from agent.region import shard_server
+from agent.region.shard_client import Shards
+from agent.service.dispatch import Action, dispatch
+from agent.service.tokens import LOOPBACK
+from agent.store.manual_clock import ManualClock
+from tests.integration.fixtures.api_rig import CALL_PEERS, config_of, start_agent
+from tests.integration.fixtures.local_ring_rig import members
+from tests.integration.fixtures.loops import running_loops
+from tests.integration.fixtures.projection_rig import valkey
+from tests.waiting import eventually
+
+ACTIONS = {
+    value.function.__name__: value
+    for module in pkgutil.walk_packages(agent.service.__path__, "agent.service.")
+    for value in vars(import_module(module.name)).values()
+    if isinstance(value, Action)
+}
+UNSCOPED = msgspec.structs.replace(LOOPBACK, scopes=frozenset())
+RESTRICTED = msgspec.structs.replace(LOOPBACK, boards="other-*")
+# These serve restricted tokens, and hide other boards or reveal nothing about boards.
+FILTERING = {
+    "list_boards",
+    "show_several",
+    "show_ban_everywhere",
+    "show_rebuild",
+    "show_keys",
+    "show_token",
+}
+NOON, NEXT_DAY, DAY = "2040-01-01T12:00:00Z", "2040-01-02T12:00:00Z", "day:2040-01-01"
+(FAR,), (NEAR,) = members(0, 1), members(1, 1)  # shard 1 receives all requests
+CUP, DAILY = {"board": "cup"}, {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
+
+
+class Caller:
+    """Dispatches requests in shard 1, and records which actions ran and which were forwarded."""
+
+    def __init__(self):
+        self.services, self.called, self.forwarded = [], set(), set()
+
+    async def post(self, shard, path, body, *, local):  # noqa: ARG002
+        """Replace the transport between shards."""
+        name = path.rpartition("/")[2]
+        self.forwarded.add(name.rpartition(".")[2])
+        return 200, await shard_server.dispatch(self.services[shard], name, body)
+
+    async def run(self, token, name, /, **fields):
+        action = ACTIONS[name]
+        request = msgspec.convert(fields, action.request_type)
+        return await dispatch(self.services[1], token, action, request)
+
+    async def __call__(self, name, /, **fields):
+        self.called.add(name)
+        for token in [UNSCOPED] if name in FILTERING else [UNSCOPED, RESTRICTED]:
+            with pytest.raises(Refused) as raised:
+                await self.run(token, name, **fields)
+            assert raised.value.code == "forbidden"
+        return await self.run(LOOPBACK, name, **fields)
+
+    async def succeeds(self, name, /, **fields):
+        try:
+            return bool(await self(name, **fields))
+        except Refused:
+            return False
+
+
+@pytest.fixture
+async def call(tmp_path, monkeypatch):
+    caller, config = Caller(), config_of(tmp_path)
+    monkeypatch.setattr(Shards, "_post", caller.post)
+    config = replace(config, ring=replace(config.ring, shards=2))
+    async with AsyncExitStack() as stack:
+        redis = await stack.enter_async_context(valkey(tmp_path / "redis"))
+        agents = []
+        for shard in (0, 1):
+            own = shards.config_of(config, shard)
+            own.agent.data_dir.mkdir()
+            clock = ManualClock(time_ms(NOON, TIME_MS_MAX))
+            agents.append(await start_agent(stack, own, redis.url, clock))
+            caller.services.append(agents[-1].services)
+        for each in agents:
+            await stack.enter_async_context(running_loops(each.loops, CALL_PEERS))
+        yield caller
+
+
+async def define(call, board, definition):
+    assert (await call("define_board", board=board, definition=definition)).created
+    await eventually(lambda: call.succeeds("show_page", board=board))
+
+
+async def use_boards(call):
+    await define(call, "cup", {"rule": "sum"})
+    assert (await call("update_board", **CUP, patch={"ties": "member"})).changes[0].field == "ties"
+    assert (await call("reset_board", **CUP, preview=True)).generation == 1
+    assert (await call("show_board", **CUP)).answer.generation == 0
+    assert "cup" in [board.board for board in (await call("list_boards")).boards]
+    assert (await call.run(RESTRICTED, "list_boards")).boards == []
+    with pytest.raises(NotFound, match="no overruled definition"):
+        await call("list_overruled", **CUP, agent="us")
+
+
+async def use_scores(call):
+    assert (await call("add_to_counter", name=FAR, increment={"by": 2})).value == 2
+    await call("add_to_counters", amounts={FAR: 3, NEAR: 1})
+    assert (await call("read_counter", name=FAR)).value == 5
+    await call("write_entries", **CUP, entries={"member": FAR, "add": 5})
+    await call("write_entries_of_boards", entries=[CUP | {"member": NEAR, "add": 7}])
+    assert (await call("remove_score", **CUP, member=FAR)).previous == {"all": 5}
+    await call("set_score", **CUP, member=FAR, correction={"score": 9, "reason": "test"})
+    rows = [{"member": FAR, "score": 1}, {"member": NEAR, "score": 1}]
+    imported = await call("import_scores", **CUP, batch={"entries": rows})
+    assert (imported.imported, imported.superseded) == (1, 1)
+
+    after = CUP | {"after": imported.position}
+    expected = [(FAR, 9), (NEAR, 8)]
+    among = await call("show_among", **after, among={"members": [NEAR, FAR]})
+    for page in (await call("show_page", **after), (await call("show_top", **after)).page, among):
+        assert [(entry.member, entry.score) for entry in page.entries] == expected
+    assert (await call("find_window", **after)).window == "all"
+    assert (await call("show_member", **after, member=NEAR)).rank == 2
+    assert (await call("show_score_rank", **after, score="1")).rank == 3
+    assert (await call("list_outliers", **after)).rule.members == 2
+    assert (await call("explain", **after, member=FAR)).score == 9
+    batch = {"reads": [CUP | {"member": FAR}]}
+    assert (await call("show_several", batch=batch)).reads[0].rank == 1
+    assert (await call.run(RESTRICTED, "show_several", batch=batch)).reads[0].code == "forbidden"
+
+
+async def use_actors_and_results(call):
+    await define(call, "likes", {"rule": "distinct"})
+    post = {"board": "likes", "member": FAR}
+    await call("put_actor", **post, actor="ann")
+    assert (await call("list_actors", **post)).actors == ["ann"]
+    await call("delete_actor", **post, actor="ann")
+    assert not (await call("show_actor", **post, actor="ann")).present
+
+    await define(call, "runs", DAILY | {"rule": "best", "results": "keep"})
+    rows = [{"member": FAR, "score": 3, "at": NOON, "key": "run"}]
+    await call("import_results", board="runs", batch={"entries": rows})
+    assert (await call("retract_result", board="runs", member=FAR, key="run")).changed
+    assert (await call("list_results", board="runs", member=FAR)).results[0].retracted
+    assert (await call("retire_board", board="runs")).retired
+
+
+async def use_moderation(call):
+    for suffix, where in (("", CUP), ("_everywhere", {})):
+        ban = await call(f"put_ban{suffix}", **where, member=NEAR)
+        assert ban.scored
+        assert (await call(f"show_ban{suffix}", **where, member=NEAR)).banned
+        assert len((await call("list_bans", **CUP, after=ban.position)).bans) == 1
+        assert not (await call(f"delete_ban{suffix}", **where, member=NEAR)).banned
+    assert (await call("erase_member", member="eve")).changed
+    assert (await call("show_erasure", member="eve")).erased_at
+
+
+async def use_finals(call):
+    await define(call, "daily", DAILY)
+    entries = [{"member": FAR, "add": 1}, {"member": NEAR, "add": 2}]
+    await call("write_entries", board="daily", entries=entries)
+    await call("set_clock", time={"now": NEXT_DAY})
+    day = {"board": "daily", "window": DAY}
+    await eventually(lambda: call.succeeds("show_final", **day))
+    final = await call("show_final", **day)
+    assert [entry.member for entry in final.page.entries] == [NEAR, FAR]
+    assert (await call("show_final", **day, cached={final.hash})).page is None
+    assert (await call("show_late", **day)).hash == final.hash
+    assert (await call("list_windows", board="daily")).windows[-1].final.hash == final.hash
+    export = await call("export_final", **day)
+    assert b"".join([chunk async for chunk in export.lines]).count(b"\n") == 4
+    assert FAR.encode() in (await call("read_export_chunk", **day, shard=0)).lines
+    assert (await call("list_pending_finals")).windows == []
+    assert (await call("certify_window", **day, options={"revise": True})).version == 1
+    assert (await call("show_keys")).keys[0].signs
+
+
+async def use_administration(call):
+    assert (await call("show_ring")).unreachable_shards == []
+    assert (await call("show_token")).name == LOOPBACK.name
+    history = await call("show_history")
+    assert len(history.at) == len(history.writes_per_s)
+    assert (await call("show_audit")).state == "never"
+    assert (await call("start_audit")).state == "running"
+    rebuild = (await call("start_rebuild")).rebuild
+    assert (await call("show_rebuild", id=rebuild.id)).rebuild.id == rebuild.id
+    assert (await call("dismiss")).dismissed == []
+    selection = {"board": "counters", "member": FAR, "agent": "eu-1", "dry_run": True}
+    assert (await call("discount", selection=selection)).discounted == {"all": 5}
+    cells = {"ring": call.services[0].config.ring.name, "agent": "us", "incarnation": "1"}
+    assert (await call("import_rows", cells=cells | {"rows": []}, shard=0)).changed == 0
+    for name, options in (
+        ("remove", {}),
+        ("readdress", {"url": "http://127.0.0.1:9"}),
+    ):
+        with pytest.raises(NotFound) as raised:
+            await call(name, name="us", options=options)
+        assert raised.value.code == "unknown_agent"
+    with pytest.raises(Refused) as raised:
+        await call("leave", options={"dry_run": True})
+    assert raised.value.code == "ring_conflict"  # the only agent has no one to leave its data to
+
+
+async def test_every_action_runs_on_two_shards_and_rejects_restricted_tokens(call):
+    await use_boards(call)
+    await use_scores(call)
+    await use_actors_and_results(call)
+    await use_moderation(call)
+    await use_finals(call)
+    await use_administration(call)
+    assert call.called == ACTIONS.keys()
+    assert call.forwarded >= {name for name, each in ACTIONS.items() if hasattr(each, "shard_call")}
+
+
+def test_routes_agree_with_their_actions():
+    for route in ROUTES:
+        if isinstance(route.target, Action):
+            action = route.target
+            assert action.writes == (route.method != "GET" and route.scope != "read"), route.path
+            fields = {each.name: each for each in msgspec.structs.fields(action.request_type)}
+            for query in route.query:
+                if query.name != "format":  # selects between two actions
+                    assert fields[query.name].default == query.default, (route.path, query.name)

@@ -1,0 +1,374 @@
+"""Clients without a token hold only bounded memory and connections of the HTTP server."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import json
+import socket
+import tracemalloc
+import zlib
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any
+
+import pytest
+import pytest_asyncio
+from aiohttp import web
+
+from agent.api.http import bodies, connections
+from agent.api.http.connections import BoundedServer
+from agent.boards.catalog import BoardWindow
+from agent.ranks.reads import Ranks, View
+from agent.service.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
+from tests.integration.fixtures.api_rig import Api, running_api
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+HOST = b"Host: 127.0.0.1\r\n"
+PEER = b"POST /v1/peer HTTP/1.1\r\n" + HOST
+KIB = 1024
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
+    async with running_api(tmp_path_factory.mktemp("hardening")) as running:
+        await running.define("best", rule="best")
+        yield running
+
+
+class Caller:
+    """One connection, on which anything can be sent."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+
+    @classmethod
+    async def of(cls, url: str, callers: AsyncExitStack) -> Caller:
+        caller = cls(*await asyncio.open_connection("127.0.0.1", int(url.rpartition(":")[2])))
+        callers.callback(caller.writer.close)
+        return caller
+
+    async def send(self, data: bytes) -> None:
+        self.writer.write(data)
+        await self.writer.drain()
+
+    async def answer(self) -> tuple[int, Any]:
+        """Status and problem of the next answer."""
+        head = await self.reader.readuntil(b"\r\n\r\n")
+        assert b"application/problem+json" in head, head
+        size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
+        return int(head.split()[1]), json.loads(await self.reader.readexactly(size))
+
+    async def ended(self) -> bool:
+        """Wait for the server's end of the connection."""
+        return await self.reader.read() == b""
+
+
+async def serve(server: BoundedServer, callers: AsyncExitStack) -> str:
+    """Serve until the callers have gone; returns the URL."""
+    runner = web.ServerRunner(server)
+    await runner.setup()
+    callers.push_async_callback(runner.cleanup)
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    return f"http://127.0.0.1:{runner.addresses[0][1]}"
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"GET /healthz HTTP/1.1\r\n" + HOST + b"X: " + b"a" * 100_000 + b"\r\n\r\n",
+        b"GET /healthz HTTP/1.1\r\n" + HOST + b"X: a\r\n" * 1000 + b"\r\n",
+        b"GET /" + b"a" * 100_000 + b" HTTP/1.1\r\n" + HOST + b"\r\n",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n",
+        PEER + b"Content-Length: -5\r\n\r\n",
+        PEER + b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
+    ],
+    ids=["long header", "many headers", "long path", "TLS", "negative length", "two lengths"],
+)
+async def test_what_is_no_http_is_answered_with_a_problem(
+    api: Api, sent: bytes, capfd: pytest.CaptureFixture[str]
+) -> None:
+    async with AsyncExitStack() as callers:
+        caller = await Caller.of(api.url, callers)
+        await caller.send(sent)
+        status, problem = await caller.answer()
+        assert (status, problem["code"], problem["definite"]) == (400, "malformed", True)
+        assert await caller.ended()
+    assert "Traceback" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("path", ["/v1/peer", "/v1/counters"])
+async def test_unfinished_bodies_hold_bounded_memory(
+    api: Api, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    shares = api.frontend.peer_bodies if path == "/v1/peer" else api.frontend.bodies
+    monkeypatch.setattr(shares, "most", 512 * KIB)  # a caller has half of it
+    post = f"POST {path} HTTP/1.1\r\nContent-Type: application/json\r\n".encode() + HOST
+    head = post + b"Content-Length: 4000000\r\n\r\n"
+    async with AsyncExitStack() as callers:
+        for _ in range(2):
+            holder = await Caller.of(api.url, callers)
+            await holder.send(head + bytes(160 * KIB))
+        await eventually(lambda: shares.held >= 2 * 96 * KIB)
+        third = await Caller.of(api.url, callers)
+        await third.send(head + bytes(160 * KIB))
+        status, problem = await third.answer()
+        assert (status, problem["code"]) == (503, "busy")
+        # What is small gets through all the same, also where it comes in two parts.
+        small = await Caller.of(api.url, callers)
+        await small.send(post + b"Content-Length: 2000\r\n\r\n" + b" " * 1000)
+        await small.send(b'{"small":1}'.rjust(1000))
+        expected = b"400" if path == "/v1/peer" else b"200"  # it is no peer message
+        assert (await small.reader.readline()).split()[1] == expected
+    await eventually(lambda: not shares.held)
+
+
+@pytest.mark.parametrize("path", ["/v1/peer", "/v1/counters/slow"])
+async def test_a_body_that_does_not_arrive_is_given_up(
+    api: Api, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setattr(bodies, "BODY_TIME_S", 0.1)
+    before = api.queue.state.lsn
+    async with AsyncExitStack() as callers:
+        caller = await Caller.of(api.url, callers)
+        await caller.send(
+            f"POST {path} HTTP/1.1\r\n".encode()
+            + HOST
+            + b'Content-Type: application/json\r\nContent-Length: 8\r\n\r\n{"by":'
+        )
+        status, problem = await caller.answer()
+        assert (status, problem["code"]) == (400, "malformed")
+        assert "not received" in problem["detail"]
+        assert await caller.ended()
+    assert api.queue.state.lsn == before
+
+
+@pytest.mark.parametrize(
+    ("path", "head", "names"),
+    [
+        ("boards/best/entries", b'{"member":"m","score":1,"data":[', "data"),
+        ("boards/best/entries", b'{"entries":[{"member":"m","score":1,"data":[', "entries[0].data"),
+        ("entries", b'{"entries":[{"board":"best","member":"m","score":1,"data":[', "data"),
+        ("counters", b'{"x":[', "'x': expected an integer"),
+    ],
+)
+async def test_many_lists_in_a_small_body_are_refused_by_their_length(
+    api: Api, path: str, head: bytes, names: str
+) -> None:
+    """Decoded, 5 million lists would take 500 MB, and 6 s."""
+    tail = b"}]}" if b"entries" in head else b"}"
+    raw = gzip.compress(head + b"[]," * 500_000 + b"[]]" + tail, 1)
+    tracemalloc.start()
+    try:
+        answer = await api.call(
+            "POST", f"/v1/{path}", raw=raw, headers={"Content-Encoding": "gzip"}
+        )
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert answer.status in (400, 413)
+    assert names in answer.body["detail"]
+    assert peak < 10 * 2**20, "little more than the body, twice"
+
+
+@pytest.mark.parametrize(
+    ("entries", "says"), [(60, "entries[0].data: 2702 bytes packed"), (300, "per request")]
+)
+async def test_many_lists_in_a_batch_are_refused_one_entry_after_the_other(
+    api: Api, entries: int, says: str
+) -> None:
+    """Each entry's `data` is short enough to be decoded; 2,000 together took 400 MB, and 5 s."""
+    entry = b'{"member":"m","score":1,"data":[' + b"[]," * 2_698 + b"[]]}"
+    raw = gzip.compress(b'{"entries":[' + b",".join([entry] * entries) + b"]}", 1)
+    tracemalloc.start()
+    try:
+        answer = await api.call(
+            "POST", "/v1/boards/best/entries", raw=raw, headers={"Content-Encoding": "gzip"}
+        )
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert answer.status == 413
+    assert says in answer.body["detail"]
+    assert peak < 3 * len(entry) * entries + 2**20, "the body, and not what was decoded"
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "head", "item"),
+    [
+        ("POST", "ranks", b'{"reads":[', b'{"board":"b"}'),
+        ("POST", "boards/best/among", b'{"members":[', b'"m"'),
+        ("PUT", "boards/best", b'{"rule":"best","windows":[', b'{"name":"all"}'),
+    ],
+)
+async def test_a_long_list_is_refused_by_its_length_where_no_batch_belongs(
+    api: Api, method: str, path: str, head: bytes, item: bytes
+) -> None:
+    """Decoded, 16 MB would take 280 MB, and a second or more, in which nobody is served."""
+    raw = head + b",".join([item] * (5 * 2**20 // len(item))) + b"]}"
+    packed = gzip.compress(raw, 1)
+    tracemalloc.start()
+    try:
+        answer = await api.call(
+            method, f"/v1/{path}", raw=packed, headers={"Content-Encoding": "gzip"}
+        )
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (answer.status, answer.code) == (413, "too_large")
+    assert "body: exceeds" in answer.body["detail"]
+    assert peak < 10 * 2**20
+
+
+async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
+    async def hello(request: web.BaseRequest) -> web.Response:
+        server.spoke(request.protocol)
+        return web.Response(text="hello")
+
+    server = BoundedServer(hello, lambda _request, _response: None, connections_max=3)
+    async with AsyncExitStack() as callers:
+        url = await serve(server, callers)
+        get = b"GET / HTTP/1.1\r\n" + HOST + b"\r\n"
+        used = await Caller.of(url, callers)
+        await used.send(get)
+        await used.reader.readuntil(b"hello")
+        silent = [await Caller.of(url, callers) for _ in range(2)]
+        await silent[0].send(b"GET / HT")
+        await eventually(lambda: len(server.connections) == 3)
+        await used.send(get)
+        await used.reader.readuntil(b"hello")
+        another = await Caller.of(url, callers)
+        assert await silent[0].ended()
+        for caller in (used, another, silent[1]):
+            await caller.send(get)
+            await caller.reader.readuntil(b"hello")
+
+
+async def test_answers_that_are_not_taken_hold_bounded_memory_for_a_bounded_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def much(_request: web.BaseRequest) -> web.Response:
+        return web.Response(body=bytes(4 * KIB * KIB))
+
+    def answered(count: int) -> bool:
+        return server.requests_count == count
+
+    monkeypatch.setattr(connections, "UNREAD_BYTES_MAX", 10 * KIB * KIB)
+    server = BoundedServer(much, lambda _request, _response: None)
+    async with AsyncExitStack() as callers:
+        url = await serve(server, callers)
+        for number in range(5):
+            caller = await Caller.of(url, callers)
+            await caller.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
+            await eventually(partial(answered, number + 1))
+            assert server.unread.held_bytes <= 10 * KIB * KIB
+        await eventually(lambda: 0 < len(server.connections) <= 3)
+        monkeypatch.setattr(connections, "TAKE_S", 0.01)
+        await (await Caller.of(url, callers)).send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
+        await eventually(lambda: server.requests_count == 6 and len(server.connections) <= 2)
+        assert server.unread.held_bytes > 0, "of those that may take longer"
+
+
+async def test_of_large_pages_only_a_few_are_made_at_once(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """800 clients that ask for 1,000 entries with data took 1.4 GB."""
+    await eventually(lambda: shows_best(api))
+    held, go_on, read = list[int](), asyncio.Event(), Ranks.page
+
+    async def slow(ranks: Ranks, placed: BoardWindow, offset: int, limit: int) -> View:
+        if limit > LARGE_ANSWER_ROWS:
+            held.append(limit)
+            await go_on.wait()
+        return await read(ranks, placed, offset, limit)
+
+    monkeypatch.setattr(Ranks, "page", slow)
+    async with asyncio.TaskGroup() as group:
+        path = "/v1/boards/best/entries?limit="
+        large = [group.create_task(api.get(f"{path}1000")) for _ in range(2 * LARGE_ANSWERS_MAX)]
+        await eventually(lambda: len(held) >= LARGE_ANSWERS_MAX)
+        assert (await api.get(f"{path}10")).status == 200, "small ones do not wait"
+        assert len(held) == LARGE_ANSWERS_MAX
+        go_on.set()
+    assert {task.result().status for task in large} == {200}
+
+
+async def shows_best(api: Api) -> bool:
+    return (await api.get("/v1/boards/best/entries?limit=10")).status == 200
+
+
+async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dropped() -> None:
+    """The system would take megabytes for each connection, and aiohttp keeps the last answer."""
+    answer = web.Response(body=bytes(KIB * KIB))
+
+    async def answered(_request: web.BaseRequest) -> web.Response:
+        return answer
+
+    server = BoundedServer(answered, lambda _request, _response: None)
+    async with AsyncExitStack() as callers:
+        url = await serve(server, callers)
+        connected = socket.socket()
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * KIB)  # else it grows
+        connected.connect(("127.0.0.1", int(url.rpartition(":")[2])))
+        caller = Caller(*await asyncio.open_connection(sock=connected))
+        callers.callback(caller.writer.close)
+        await caller.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
+        await eventually(lambda: server.unread.held_bytes > 256 * KIB)
+        await caller.reader.readuntil(b"\r\n\r\n")
+        assert len(await caller.reader.readexactly(KIB * KIB)) == KIB * KIB
+        await eventually(lambda: answer.body is None)
+        assert server.unread.held_bytes == 0
+
+
+@pytest.mark.parametrize("origin", ["http://[", "null", "http://evil.example", ""])
+async def test_a_page_of_another_site_is_refused_whatever_it_calls_itself(
+    api: Api, origin: str
+) -> None:
+    answer = await api.call("POST", "/v1/boards/counters/reset", headers={"Origin": origin})
+    assert (answer.status, answer.code) == (403, "forbidden")
+    assert api.queue.state.catalog.board("counters").generation == 0
+
+
+@pytest.mark.parametrize("encoding", ["nope", "gzip, gzip"])
+async def test_an_unknown_encoding_is_refused(api: Api, encoding: str) -> None:
+    answer = await api.post("/v1/counters/x", {"by": 1}, **{"Content-Encoding": encoding})
+    assert (answer.status, answer.code) == (415, "unsupported_media")
+
+
+BODY = b'{"by": 1}'
+ZIPPED, DEFLATED = gzip.compress(BODY, mtime=0), zlib.compress(BODY)
+NOTHING = gzip.compress(b"", mtime=0)
+
+
+@pytest.mark.parametrize(
+    ("encoding", "sent", "status"),
+    [
+        ("gzip", ZIPPED, 200),
+        ("gzip", gzip.compress(BODY[:4], mtime=0) + gzip.compress(BODY[4:], mtime=0), 200),
+        ("gzip", ZIPPED[:-1], 400),
+        ("gzip", ZIPPED[:-8], 400),
+        ("gzip", ZIPPED + ZIPPED[:-8], 400),
+        ("gzip", ZIPPED + b"more", 400),
+        ("gzip", ZIPPED + NOTHING * 16, 400),
+        ("gzip", ZIPPED[:-8] + bytes(8), 400),
+        ("deflate", DEFLATED, 200),
+        ("deflate", DEFLATED[2:-4], 200),
+        ("deflate", DEFLATED[:-1], 400),
+        ("deflate", DEFLATED + b"more", 400),
+        ("br", BODY, 415),
+        ("zstd", BODY, 415),
+        ("gzip, gzip", ZIPPED, 415),
+    ],
+)
+async def test_a_packed_body_counts_whole_or_not_at_all(
+    api: Api, encoding: str, sent: bytes, status: int
+) -> None:
+    before = api.queue.state.lsn
+    headers = {"Content-Encoding": encoding}
+    answer = await api.call("POST", "/v1/counters/packed", raw=sent, headers=headers)
+    assert answer.status == status, answer
+    assert api.queue.state.lsn == before + (status == 200)

@@ -1,0 +1,133 @@
+"""Under load reads give way in their order, and writes last: from inside and from outside."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from agent.boards.catalog import BoardWindow
+from agent.ranks.reads import View
+from agent.region.overload import SAMPLES, Overload, Reads
+from tests.integration.fixtures.api_rig import Answer, Api, running_api
+
+MEMBERS = [f"m{number:03}" for number in range(200)]
+FRIENDS = "/v1/boards/b/among"
+
+
+def test_a_burst_is_no_overload_and_a_queue_that_stays_is_one() -> None:
+    overload = Overload(400)
+    for late_s in [9.0] * (SAMPLES - 1) + [0.01]:
+        overload.add(late_s)
+        assert not any(map(overload.gives_way, Reads))
+    gave_way = []
+    for late_ms in (50, 51, 101, 201, 401):
+        for _ in range(SAMPLES):
+            overload.add(late_ms / 1_000)
+        gave_way.append([reads.name for reads in Reads if overload.gives_way(reads)])
+    order = ["FAR_RANKS", "FRIENDS", "TOPS", "RANKS"]
+    assert gave_way == [order[:count] for count in range(5)]
+    overload.add(0.0)
+    assert not any(map(overload.gives_way, Reads))
+
+
+@asynccontextmanager
+async def _board(folder: Path, late_ms_max: int) -> AsyncIterator[Api]:
+    async with running_api(folder, late_ms_max=late_ms_max, stopped=["overload"]) as api:
+        await api.define("b", rule="sum", ties="member")
+        entries = [{"member": member, "add": 1} for member in MEMBERS]
+        written = await api.post("/v1/boards/b/entries", {"entries": entries})
+        assert written.status == 200
+        after = written.body["position"]
+        assert (await api.get(f"/v1/boards/b/entries?limit=1&after={after}")).status == 200
+        yield api
+
+
+async def test_each_read_gives_way_in_its_order_and_writes_never(tmp_path: Path) -> None:
+    async with _board(tmp_path, 1_000) as api:
+        reads: dict[str, Callable[[], Awaitable[Answer]]] = {
+            "friends": lambda: api.post(FRIENDS, {"members": MEMBERS[:9]}),
+            "top": lambda: api.get("/v1/boards/b/entries?limit=1"),
+            "page": lambda: api.get("/v1/boards/b/entries?offset=5"),
+            "member": lambda: api.get("/v1/boards/b/entries/m001"),
+            "several": lambda: api.post("/v1/ranks", {"reads": [{"board": "b", "member": "m001"}]}),
+        }
+        refused: dict[int, list[str]] = {}
+        for late_ms in (0, 260, 510, 1_010):
+            for _ in range(SAMPLES):
+                api.services.overload.add(late_ms / 1_000)
+            answers = {name: await read() for name, read in reads.items()}
+            refused[late_ms] = [name for name, answer in answers.items() if answer.status != 200]
+            assert {answers[name].code for name in refused[late_ms]} <= {"busy"}
+            written = await api.post("/v1/boards/b/entries?rank=true", {"member": "m1", "add": 1})
+            assert written.status == 200
+            assert ("rank" in written.body["entries"][0]) == (late_ms < 1_000)
+        others = ["friends", "page", "member", "several"]
+        assert refused == {0: [], 260: ["friends"], 510: ["friends"], 1_010: others}
+
+
+async def test_under_load_far_ranks_may_be_estimates_unless_exact_ones_are_asked_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with _board(tmp_path, 1_000) as api:
+        ranks, estimated = api.services.ranks, list[str]()
+        read = ranks.about
+
+        async def about(placed: BoardWindow, member: str) -> View:
+            estimated.append(member)
+            return await read(placed, member)
+
+        monkeypatch.setattr(ranks, "about", about)
+        for late_ms in (120, 130):
+            for _ in range(SAMPLES):
+                api.services.overload.add(late_ms / 1_000)
+            for query in ("", "?exact=true"):
+                member = MEMBERS[late_ms]
+                assert (await api.get(f"/v1/boards/b/entries/{member}{query}")).status == 200
+        assert estimated == [MEMBERS[130]]
+
+
+async def _work(_api: Api) -> None:
+    """The agent's own work, in steps of 20 ms."""
+    while True:
+        end_s = time.perf_counter() + 0.02
+        while time.perf_counter() < end_s:
+            pass
+        await asyncio.sleep(0)
+
+
+async def _ask(api: Api) -> None:
+    """Many clients, each with one request after the other."""
+
+    async def client() -> None:
+        while True:
+            await api.post(FRIENDS, {"members": MEMBERS})
+
+    async with asyncio.TaskGroup() as clients:
+        for _ in range(60):
+            clients.create_task(client())
+
+
+@pytest.mark.parametrize("load", [_work, _ask], ids=["from inside", "from outside"])
+async def test_results_are_taken_while_there_is_too_much_to_do(
+    tmp_path: Path, load: Callable[[Api], Coroutine[None, None, None]]
+) -> None:
+    async def friends() -> int:
+        return (await api.post(FRIENDS, {"members": MEMBERS[:9]})).status
+
+    async with _board(tmp_path, 16) as api, asyncio.TaskGroup() as tasks:
+        measuring = tasks.create_task(api.services.overload.run())
+        loading = tasks.create_task(load(api))
+        while await friends() == 200:
+            pass
+        for number in range(20):
+            entry = {"member": f"new{number}", "add": 1}
+            assert (await api.post("/v1/boards/b/entries", entry)).status == 200
+        loading.cancel()
+        while await friends() == 503:
+            pass
+        measuring.cancel()

@@ -1,0 +1,426 @@
+"""`board import` and `board export` on two regions of two shards, and the migration guide."""
+
+import asyncio
+import csv
+import json
+import os
+import subprocess
+import sys
+from collections import Counter
+from contextlib import AsyncExitStack
+from itertools import count
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from redis.asyncio import Redis
+
+from cluster.commands.api import Api
+from cluster.commands.terminal import CommandError
+from cluster.commands.transfer import exporting, importing, retries
+from cluster.local_ring.rank_servers import start_server
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import all_met
+from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
+from tests.unit.documents import fences, page, sections
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+NAMES = ["=1+1", "'=1+1", "'t", "007", "9223372036854775807", " x ", 'a,"b"\r\nc', "zoë", "1E+18"]
+NAMES += ["x;=1+1;y", "1.5e+018"]
+COLUMNS = [
+    {"name": "points", "min": 0, "max": 9},
+    {"name": "lap_time", "min": -9, "max": 99, "order": "low", "decimals": 3},
+]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def regions():
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 2}}
+    async with (
+        aiohttp.ClientSession() as session,
+        LocalRing(("a", "b"), links=True, settings=settings) as ring,
+    ):
+        regions = Regions(ring, session)
+        await regions.set_clock(regions.now)
+        await all_met(session, ring)
+        await settled(ring)
+        yield regions
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def old_redis(tmp_path_factory):
+    async with AsyncExitStack() as stack:
+        server = await start_server(stack, tmp_path_factory.mktemp("old") / "valkey")
+        url = f"redis://127.0.0.1:{server.port}/0"
+        yield url, await stack.enter_async_context(Redis.from_url(url))
+
+
+@pytest.fixture
+def cli(regions):
+    return Cli(regions.ring["a"])
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "in.csv"
+
+
+async def entries(regions, board, window="all"):
+    """A whole window, which must be the same in both regions."""
+    await settled(regions.ring)
+    rows = {"a": [], "b": []}
+    for name, read in rows.items():
+        url = path("boards", board, "entries") + f"?window={window}&limit=1000&offset="
+        while batch := (await regions.send(name, "GET", f"{url}{len(read)}"))["entries"]:
+            read.extend(batch)
+    assert rows["a"] == rows["b"]
+    return rows["a"]
+
+
+async def scores(regions, board, window="all"):
+    return {row["member"]: row["score"] for row in await entries(regions, board, window)}
+
+
+async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
+    url, redis = old_redis
+    define, switch, load, compare, *others = sections(
+        page("docs/guides/migrating-from-redis.md"), 2
+    ).values()
+    variables = {"OLD_REDIS": url, "TALLYRING_URL": regions.ring["a"].url, "START": at(days=-1)}
+    variables |= {"TODAY": at()[:10], "WEEK": "week:2026-W49"}
+    old, live = Counter({f"{n:04}": n for n in range(2_100)}, ann=100), Counter(ann=5)
+    await redis.zadd("leaderboard:xp", old)
+    await redis.zadd("leaderboard:xp:week", old_week := Counter(ann=20, bob=7))
+    switched, stopped = set(), asyncio.Event()
+
+    async def follow(section):
+        for block in fences(section):
+            script = f'tallyring() {{ "$0" -m cluster.cli "$@"; }}\n{block.body}'
+            script = f'python() {{ "$0" "$@"; }}\n{script}'
+            done = await asyncio.to_thread(
+                subprocess.run,
+                ["bash", "-euc", script, sys.executable],
+                cwd=tmp_path,
+                env=os.environ | variables,
+                capture_output=True,
+            )
+            assert done.returncode == 0, (done.stdout, done.stderr)
+
+    async def play(region):
+        while not stopped.is_set():
+            member = f"{next(turns) * 37 % 2_200:04}"
+            if region in switched:
+                await regions.write(region, "xp", member=member, add=3)
+                live[member] += 3
+            else:
+                await redis.zincrby("leaderboard:xp", 3, member)
+                old[member] += 3
+            await asyncio.sleep(0.02)
+
+    turns = count()
+    async with asyncio.TaskGroup() as group:
+        for region in "ab":
+            group.create_task(play(region))
+        await follow(define)
+        await settled(regions.ring)
+        switched.add("a")
+        await follow(switch)
+        switched.add("b")
+        before = live.total()
+        await follow(load)
+        assert live.total() > before
+        stopped.set()
+    expected = {member: old[member] + live[member] for member in {*old, *live}}
+    assert await scores(regions, "xp") == expected
+    rerun = ("board", "import", "xp", url, "--redis-key=leaderboard:xp")
+    assert (await Cli(regions.ring["b"]).answers(*rerun))["unchanged"] == len(old)
+    assert await scores(regions, "xp", "day") == live
+
+    assert await scores(regions, "xp", "week") == live + old_week
+
+    await follow(compare)
+    exported = map(json.loads, (tmp_path / "xp.jsonl").read_text().splitlines())
+    assert {row["member"]: row["score"] for row in exported} == expected
+    await redis.zadd("leaderboard:xp", {"ann": 10**6, "late": 1})
+    with pytest.raises(AssertionError, match=r"2 of \d+ members"):
+        await follow(compare.partition("Then compare")[2])
+
+    await follow("".join(others))
+    assert await scores(regions, "drivers", "year") == {"007": 13.5}
+    assert await scores(regions, "cup-long", "season:s1") == {"ann": 42}
+
+
+@pytest.mark.parametrize(
+    ("board", "suffix", "definition", "score"),
+    [
+        ("laps", "csv", {"decimals": 3, "ties": "first"}, lambda n: (61_234 + n % 2) / 1000),
+        ("wide", "csv", {}, lambda n: n + 1 - 2**53),
+        ("table", "csv", {"columns": COLUMNS}, lambda n: {"points": n % 2, "lap_time": -n / 8}),
+        ("lines", "jsonl", {"columns": COLUMNS}, lambda n: {"points": n % 2, "lap_time": n / 8}),
+    ],
+)
+async def test_round_trip(regions, cli, tmp_path, board, suffix, definition, score):
+    for name in (board, f"{board}-copy"):
+        await regions.define(name, rule="best", **definition)
+    for n, member in enumerate(NAMES):
+        await regions.write("a", board, member=member, score=score(n), at=at(hours=-n))
+    original, output = await entries(regions, board), tmp_path / f"out.{suffix}"
+    assert (await cli.answers("board", "export", board, "--output", output))["rows"] == len(NAMES)
+    assert ",=" not in output.read_text()
+    await cli.says("board", "import", f"{board}-copy", output)
+    assert await entries(regions, f"{board}-copy") == original
+
+
+@pytest.mark.parametrize("rule", ["best", "latest"])
+@pytest.mark.parametrize(
+    ("suffix", "options"), [("csv", []), ("jsonl", []), ("csv", ["--results"])]
+)
+async def test_data_round_trips(regions, cli, tmp_path, rule, suffix, options):
+    board, file = f"karts-{rule}-{suffix}-{len(options)}", tmp_path / f"out.{suffix}"
+    for name in (board, f"{board}-copy"):
+        await regions.define(name, rule=rule)
+    for n, data in enumerate([{"kart": "é;=1"}, "NULL", "", 0, None, ["x" * 900]]):
+        await regions.write("a", board, member=f"m{n}", score=n, data=data, at=at(days=-99))
+    original = await entries(regions, board)
+    await cli.says("board", "export", board, "--output", file)
+    await cli.says("board", "import", f"{board}-copy", file, *options)
+    assert await entries(regions, f"{board}-copy") == original
+    assert (await cli.answers("board", "import", f"{board}-copy", file, *options))["unchanged"] == 6
+
+
+async def test_data_that_cannot_be_stored_is_reported(regions, cli, file):
+    await regions.define("no-data", rule="sum")
+    await regions.define("some-data", rule="best")
+    file.write_text("member,score,data\nann,1,2026-11-30\n")
+    for board in ("no-data", "some-data"):
+        assert len((await cli.answers("board", "import", board, file))["warnings"]) == 1
+    assert not (await cli.answers("board", "import", board, file, "--at-column=Data"))["warnings"]
+    file.write_text(json.dumps([{"member": "ann", "score": 2, "data": "x" * 1_000}]))
+    assert "--no-data" in await cli.fails("board", "import", board, file)
+    await cli.says("board", "import", board, file, "--no-data")
+    assert await scores(regions, board) == {"ann": 2}
+
+
+async def test_edited_export_needs_replace(regions, cli, file):
+    await regions.define("edited", rule="sum", windows=[{"name": "all"}, {"name": "day"}])
+    file.write_text(f"member,score,at\nann,400,{at(days=-1)}\ncy,9,{at(days=-1)}\n")
+    await cli.says("board", "import", "edited", file)
+    assert (await cli.answers("board", "import", "edited", file))["unchanged"] == 2
+    for member, amount in {"ann": 100, "bob": 70}.items():
+        await regions.write("a", "edited", member=member, add=amount, at=at(minutes=-5))
+    ann = (await entries(regions, "edited"))[0]
+    await cli.says("board", "export", "edited", "--output", file)
+    file.write_text(file.read_text().replace(",70,", ",75,") + "4,dee,1,\n")
+    assert "--replace" in await cli.fails("board", "import", "edited", file)
+    preview = await cli.answers("board", "import", "edited", file, "--replace", "--dry-run")
+    assert (preview["imported"], preview["unchanged"]) == (2, 2)
+    assert await scores(regions, "edited") == {"ann": 500, "bob": 70, "cy": 9}
+    async with regions.parted("b"):
+        for region in "ab":
+            await Cli(regions.ring[region]).says("board", "import", "edited", file, "--replace")
+    assert await scores(regions, "edited") == {"ann": 500, "bob": 75, "cy": 9, "dee": 1}
+    assert (await entries(regions, "edited"))[0] == ann
+    assert await scores(regions, "edited", "day") == {"ann": 100, "bob": 70}
+
+
+@pytest.mark.parametrize(("rule", "order"), [("best", "high"), ("best", "low"), ("latest", "high")])
+async def test_replace_overrides_entries_and_corrections(regions, cli, file, rule, order):
+    board = f"replaced-{rule}-{order}"
+    await regions.define(board, rule=rule, order=order)
+    await regions.write("a", board, member="ann", score=50)
+    for score, data in ((40, 1), (60, 2), (60, 3)):
+        file.write_text(f"member,score,data\nann,{score},{data}\n")
+        await cli.says("board", "import", board, file, "--replace")
+        assert [(r["score"], r["data"]) for r in await entries(regions, board)] == [(score, data)]
+
+
+async def test_file_order_breaks_ties_on_latest(regions, cli, file):
+    await regions.define("elo", rule="latest", windows=[{"name": "all"}, {"name": "day"}])
+    rows = [("ann", 1510, "2026-11-30"), ("bob", 9, "2026-11-29T23:59:59.999Z")]
+    rows += [("bob", 8, rows[1][2]), ("cy", 1, at(milliseconds=-9))]
+    rows += [("cy", score, at(milliseconds=-10)) for score in (7, 8, 9)]
+    for score in (1500, 1520, 1500):
+        rows.append(("ann", score, "2026-11-30"))
+        file.write_text("member,score,at\n" + "".join(f"{m},{n},{t}\n" for m, n, t in rows))
+        summary = await cli.answers("board", "import", "elo", file, "--results")
+        assert summary["imported"] + summary["unchanged"] + summary["superseded"] == len(rows)
+        assert await scores(regions, "elo") == {"ann": score, "bob": 8, "cy": 1}
+    assert await scores(regions, "elo", "day") == {"ann": 1500, "cy": 1}
+
+
+@pytest.mark.parametrize("keyed", [False, True])
+async def test_dates_count_in_their_windows_and_0_2_0_imports_once(regions, cli, file, keyed):
+    board, options = f"shifts-{keyed:d}", ["--results", *["--id-column=id"] * keyed]
+    windows = [{"name": name, "reset_hour": 4, "grace": "7d"} for name in ("day", "month")]
+    await regions.define(board, rule="sum", results="keep", windows=windows)
+    rows = "id,member,score,at,data\nr1,ann,5,2026-11-30,\nr2,bob,7,2026-11-30T09:00Z,1\n"
+    recorded = [  # what 0.2.0 sends for these rows
+        {
+            "member": "ann",
+            "score": 5,
+            "at": 1795996800000,
+            "key": "import-1795996800000-b6dffc9a4844f823-1",
+        },
+        {
+            "member": "bob",
+            "score": 7,
+            "at": 1796029200000,
+            "key": "import-1796029200000-7577f3ce35c16172-1",
+        },
+    ]
+    if keyed:
+        recorded[0]["key"], recorded[1]["key"] = "r1", "r2"
+    await regions.send(
+        "a", "POST", path("boards", board, "import", "results"), {"entries": recorded}
+    )
+    file.write_text(f"{rows}r3,ann,20,2026-11-30,2\n")
+    for imported in (1, 0):
+        summary = await cli.answers("board", "import", board, file, *options)
+        assert (summary["imported"], summary["unchanged"]) == (imported, 3 - imported)
+        assert await scores(regions, board, "month") == {"ann": 25, "bob": 7}
+        assert await scores(regions, board, "day:2026-11-30") == {"ann": 20, "bob": 7}
+        assert await scores(regions, board, "day:2026-11-29") == {"ann": 5}
+
+
+async def test_standard_input_with_nulls_durations_and_a_total(regions):
+    await regions.define("piped", rule="best", order="low", decimals=2)
+    rows = "member;score;at\nann;59,900;NULL\nbob;1:23,456;\\N\nGesamt;2:23,356;\n"
+    command = [sys.executable, "-m", "cluster.cli", "board", "import", "piped", "-"]
+    command += ["--url", regions.ring["a"].url]
+    for option in ("--durations", "--round", "--total-row", None):
+        done = await asyncio.to_thread(
+            subprocess.run, command, input=rows, text=True, capture_output=True
+        )
+        assert done.returncode == (option is not None)
+        if option is not None:
+            assert option in done.stderr
+            command += [option, "skip"] if option == "--total-row" else [option]
+    assert await scores(regions, "piped") == {"ann": 59.9, "bob": 83.46}
+
+
+async def test_bad_input_and_dry_runs_write_nothing(regions, cli, file, old_redis):
+    await regions.define("strict", rule="sum", grow_only=True)
+    for row, place in {
+        "bob,1.5,": "3: XP",
+        "bob,-1,": "3: XP",
+        "bob,,": "3: XP",
+        "..,1,": "3: Member",
+        "ann,2,": "3: member",
+        "Total,1,": "3",
+        "bob,1,2099-01-01": "3: at",
+    }.items():
+        file.write_text(f"Member,XP,at\nann,1,\n{row}\n")
+        error = await cli.fails("board", "import", "strict", file, "--score-column=xp")
+        assert f"in.csv:{place}" in error
+    url, redis = old_redis
+    await redis.zadd("bad", {"ann": 1, "bob": "inf", b"\xff": 2})
+    await redis.set("text", 1)
+    for key, problems in {"bad": 2, "text": 1, "absent": 1}.items():
+        result = await cli.call("board", "import", "strict", url, "--redis-key", key, "--json")
+        assert json.loads(result.stdout)["error"]["count"] == problems
+    with_password = url.replace("//", "//user:hunter2@")
+    assert "hunter2" not in await cli.fails(
+        "board", "import", "strict", with_password, "--redis-key=bad"
+    )
+    file.write_text("member,score\nann,1\nann,1\n")
+    summary = await cli.answers("board", "import", "strict", file, "--dry-run")
+    assert (summary["rows"], summary["imported"], summary["duplicates"]) == (2, 1, 1)
+    assert await scores(regions, "strict") == {}
+
+
+async def test_interrupted_import_resumes_in_another_region(regions, cli, file, monkeypatch):
+    await regions.define("resumed", rule="sum")
+    expected = {f"m{n}": n + 1 for n in range(10)}
+    file.write_text("member,score\n" + "".join(f"{m},{n}\n" for m, n in expected.items()))
+    send = Api.send
+
+    def lose_responses(api, method, url, body, query):
+        response = send(api, method, url, body, query)
+        if method == "POST" and not query["dry_run"]:
+            raise CommandError("connection reset")
+        return response
+
+    with monkeypatch.context() as patch:
+        patch.setattr(importing, "BATCH_ROWS", 2)
+        patch.setattr(retries, "DELAYS_S", (0,))
+        patch.setattr(Api, "send", lose_responses)
+        await cli.fails("board", "import", "resumed", file)
+    assert 0 < len(await scores(regions, "resumed")) < len(expected)
+    await Cli(regions.ring["b"]).says("board", "import", "resumed", file)
+    assert await scores(regions, "resumed") == expected
+
+
+async def test_results_count_once_across_a_partition(regions, cli, file):
+    await regions.define(
+        "races", rule="sum", results="keep", decimals=1, windows=[{"name": "year"}]
+    )
+    regions.ring.cut_off("b")
+    file.write_text("member,score,at\nann,4.5,2026-05-17\nann,4.5,2026-05-17\nbob,1,2026-05-17\n")
+    await cli.says("board", "import", "races", file, "--results")
+    file.write_text("Date;Member;Score\n17.5.26;cy;0\n" + "17.5.26;ann;4,50\n" * 3)
+    summary = await Cli(regions.ring["b"]).answers("board", "import", "races", file, "--results")
+    regions.ring.heal()
+    assert summary["imported"] == 4
+    assert await scores(regions, "races", "year") == {"ann": 13.5, "bob": 1, "cy": 0}
+
+    keyed = ("board", "import", "races", file, "--results", "--id-column=id")
+    file.write_text("id,member,score,at\n1,bob,1,2026-05-18\n")
+    await cli.says(*keyed)
+    file.write_text("id,member,score,at\n1,al,1,2026-05-18\n1,bob,2,2026-05-18\n")
+    assert "key_conflict" in await cli.fails(*keyed)
+    assert await scores(regions, "races", "year") == {"ann": 13.5, "bob": 2, "cy": 0}
+
+
+async def test_export_finds_a_member_that_overtakes_the_cursor(regions, cli, file, monkeypatch):
+    await regions.define("moving", rule="best")
+    for n in range(5):
+        await regions.write("a", "moving", member=f"m{n}", score=n)
+    await settled(regions.ring)
+    get = Api.get
+
+    def overtake(api, url, **query):
+        if "cursor" in query:
+            query["after"] = api.send("POST", url, {"member": "m0", "score": 9})["position"]
+        return get(api, url, **query)
+
+    monkeypatch.setattr(exporting, "PAGE_MEMBERS_MAX", 2)
+    monkeypatch.setattr(Api, "get", overtake)
+    assert (await cli.answers("board", "export", "moving", "--output", file))["moved"]
+    rows = csv.DictReader(file.read_text().splitlines())
+    assert [row["member"] for row in rows] == ["m0", "m4", "m3", "m2", "m1"]
+
+
+async def test_final_standings_export_and_never_change(regions, cli, file, tmp_path):
+    windows = [{"name": "hour"}]
+    await regions.define("hourly", rule="best", decimals=1, ties="first", windows=windows)
+    rows = "".join(f"m{n},{n // 4}.5,{at(hours=-n) if n % 3 else ''}\n" for n in range(12))
+    file.write_text(f"member,score,at\n{rows}")
+    window = (await cli.answers("board", "import", "hourly", file, "--window=hour"))["window"]
+    await settled(regions.ring)
+    live, final, signed = (tmp_path / name for name in ("live.csv", "final.csv", "signed.jsonl"))
+    export = ("board", "export", "hourly", "--window", window, "--output")
+    await cli.says(*export, live)
+    assert "not_certified" in await cli.fails(*export, live, "--final")
+    await regions.set_clock(at(hours=3))
+
+    async def exit_code():
+        return (await cli.call("final", "hourly", window, "--output", signed)).exit_code
+
+    await eventually(exit_code, equals=0, poll_s=0.2)
+    assert "window_closed" in await cli.fails("board", "import", "hourly", file, "--window", window)
+    file.write_text(f"member,score,at\nlate,99,{at()}\n")
+    summary = await cli.answers("board", "import", "hourly", file, "--results")
+    assert (summary["too_late"], summary["closed"]) == (1, {window: 1})
+    assert summary["warnings"] == [importing.NOTHING_COUNTS]
+    await cli.says(*export, final, "--final")
+    assert final.read_bytes() == live.read_bytes()
+
+    header, *rows, trailer = map(json.loads, signed.read_text().splitlines())
+    rows.sort(key=lambda row: row["shard"])
+    lines = [header, *(row | {"row": n, "rank": n + 1} for n, row in enumerate(rows)), trailer]
+    signed.write_text("".join(json.dumps(line, separators=(",", ":")) + "\n" for line in lines))
+    assert "rank order" in await Cli().fails("final", "verify", signed)

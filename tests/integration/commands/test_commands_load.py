@@ -1,0 +1,96 @@
+"""Every command that answers does so in a fraction of a second: it loads no slow module."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from cluster.cli import main
+from tests.integration.fixtures.regions_rig import at, path, three_regions
+from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
+from tests.waiting import eventually
+
+LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
+DAY = "day:2026-11-30"
+FINAL = path("boards", "laps", "windows", DAY, "final")
+
+
+async def loads(*commands: list[str], refused: bool = False) -> set[str]:
+    """The slow modules that these commands load; the links to the agents work meanwhile."""
+    return await asyncio.to_thread(loaded_by, *commands, refused=refused) & SLOW
+
+
+async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -> None:
+    async with three_regions() as regions:
+        a, c = regions.ring["a"], regions.ring["c"]
+        url, backup, final = f"--url={a.url}", str(tmp_path / "backup"), str(tmp_path / "final")
+        await regions.define("laps", rule="best", results="keep", windows=[{"name": "day"}])
+        await regions.write("a", "laps", member="ann", score=5, key="k1", at=at())
+        await regions.set_clock(at(hours=13))
+
+        async def certified() -> bool:
+            return (await regions.ask("a", "GET", FINAL))[0] == 200
+
+        await eventually(certified)
+        by_api = [
+            ["board", "define", "wins", "--rule=sum"],
+            ["add", "wins", "ann", "1"],
+            ["score", "laps", "ann", "7", "--key=k2", f"--at={at(hours=13)}"],
+            ["counter", "matches", "--by=1"],
+            ["top", "laps"],
+            ["rank", "laps", "ann", f"--window={DAY}"],
+            ["explain", "laps", "ann"],
+            ["final", "show", "laps", DAY],
+            ["final", "late", "laps", DAY],
+            ["certify", "laps", DAY, "--revise", "--dry-run"],
+            ["board", "list"],
+            ["board", "show", "laps"],
+            ["board", "update", "wins", "--ties=shared"],
+            ["board", "set-score", "wins", "ann", "3", "--reason=test"],
+            ["board", "remove-score", "wins", "ann"],
+            ["board", "reset", "wins"],
+            ["board", "retire", "laps", "--dry-run"],
+            ["ban", "eve"],
+            ["bans"],
+            ["unban", "eve"],
+            ["results", "laps", "ann"],
+            ["retract", "laps", "ann", "k2", "--dry-run"],
+            ["erase", "eve", "--dry-run"],
+            ["status"],
+            ["audit", "--background"],
+            ["ring", "status"],
+            ["ring", "watch", "--times=1"],
+            ["ring", "leave", "--dry-run"],
+            ["ring", "remove", "c", "--force", "--dry-run"],
+            ["ring", "readdress", "c", c.url, "--dry-run"],
+            ["ring", "dismiss", "--dry-run"],
+            ["ring", "discount", "wins", "ann", "c", "--dry-run"],
+            ["rebuild", "laps"],
+        ]
+        alone = [["token", "game", "--scope=read"], ["size", "--players=1M"]]
+        assert await loads(*alone, *([*each, url] for each in by_api)) == set()
+        overruled = ["board", "overruled", "laps", "b", url]  # there is none
+        assert await loads(overruled, refused=True) == set()
+
+        secret = f"--secret-file={regions.ring.folder / 'ring.secret'}"
+        join = ["ring", "add", "d", f"--seed={a.advertise}", "--region=d", "--ring=local", secret]
+        of_files = [
+            ["backup", backup, f"--config={a.config}"],
+            ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
+            ["final", "show", "laps", DAY, f"--output={final}", url],
+            ["final", "verify", final],
+            ["tls", "init", "eu", f"--dir={tmp_path / 'tls'}"],
+            [*join, f"--config={tmp_path / 'd.toml'}"],
+            ["restore", backup, f"--config={c.config}", "--dry-run"],
+            ["restore", backup, f"--config={c.config}"],
+        ]
+        await regions.ring.stop("c")
+        assert await loads(*of_files) == OF_FILES
+        its_own = ["import", "--quarantine", backup, url]  # which the ring reads by itself
+        split = ["ring", "split", f"--config={c.config}"]  # of a ring that has no shards
+        assert await loads(its_own, split, refused=True) == OF_FILES
+
+        others = *alone, overruled, split, its_own
+        lines = [" ".join([*each, ""]) for each in (*others, *by_api, *of_files)]
+        names = {path.removeprefix("tallyring ") for path in answering(main)}
+        assert {n for n in names if not any(f"{n} " in line for line in lines)} == LONG_RUNNING

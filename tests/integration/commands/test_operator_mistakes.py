@@ -1,0 +1,132 @@
+"""Destructive commands ask first in a terminal; `ring add` keeps a ring's tokens in force."""
+
+import asyncio
+import os
+import pty
+import sys
+import tomllib
+
+import pytest
+import pytest_asyncio
+
+from cluster.local_ring.agent import AgentProcess
+from cluster.local_ring.ring import LocalRing
+from tests.integration.api.test_api_auth import TOKENS, token
+from tests.integration.fixtures.command_rig import Cli
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+QUESTION = "[y/N]"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def ring(tmp_path_factory):
+    tokens = tmp_path_factory.mktemp("tokens") / "tokens.toml"
+    tokens.write_text(TOKENS + token("only-admin", "admin"))
+    tokens.chmod(0o600)
+    settings = {"agent": {"clock": "manual"}, "ring": {"shards": 2}}
+    async with LocalRing(["eu"], settings=settings) as running:
+        await running.stop("eu")
+        running.change("eu", "auth", "tokens_file", str(tokens))
+        agent = running["eu"]
+        agent.process = AgentProcess(agent.config, agent.log)  # `start` sends no token
+
+        async def is_healthy():
+            return (await Cli(agent).call("status", "--token=boss")).exit_code == 0
+
+        await eventually(is_healthy, poll_s=0.1)
+        yield running
+
+
+async def run(ring, *line):
+    return await Cli(ring["eu"]).answers(*line, "--token", "boss")
+
+
+async def in_terminal(ring, reply, *line, who="boss"):
+    """Run a command on a pseudo-terminal; returns its exit code and what it displayed."""
+    keyboard, terminal = pty.openpty()
+    with os.fdopen(keyboard, "r+b", buffering=0) as screen:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-c", "from cluster.cli import main; main()", *line),
+            *("--url", ring["eu"].url, "--token", who),
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
+        )
+        os.close(terminal)
+        screen.write(f"{reply}\n".encode())
+        shown = b""
+        try:
+            while chunk := await asyncio.to_thread(screen.read, 4096):
+                shown += chunk
+        except OSError:  # Linux reports a closed terminal as EIO
+            pass
+        return await process.wait(), " ".join(shown.decode().split())
+
+
+async def scores(ring, board):
+    explained = await run(ring, "explain", board, "ann", "--window", "all")
+    return explained["score"], explained["windows"][0]["score"]
+
+
+async def board_with_history(ring, board):
+    await run(ring, "board", "define", board, "--rule=sum", "--window=week", "--window=all")
+    await run(ring, "board", "set-score", board, "ann", 5000, "--window=all", "--reason=migration")
+    await run(ring, "add", board, "ann", 10)
+    assert await scores(ring, board) == (5010, 10)
+
+
+async def test_set_score_on_several_windows_shows_each_change_and_asks(ring):
+    await board_with_history(ring, "xp")
+    line = ("board", "set-score", "xp", "ann", "4000", "--reason=refund")
+    code, shown = await in_terminal(ring, "n", *line, who="only-admin")
+    assert code == 1
+    assert all(text in shown for text in (": 10 -> 4000", "all: 5010 -> 4000", "--window"))
+    assert "10 -> 4000" in await Cli(ring["eu"]).says(*line, "--dry-run", "--token=boss")
+    assert await scores(ring, "xp") == (5010, 10)
+
+    code, shown = await in_terminal(ring, "n", *line, "--window=all")
+    assert (code, QUESTION in shown, await scores(ring, "xp")) == (0, False, (4000, 10))
+    code, shown = await in_terminal(ring, "y", *line, who="only-admin")
+    assert (code, QUESTION in shown, await scores(ring, "xp")) == (0, True, (4000, 4000))
+    explained = await Cli(ring["eu"]).says("explain", "xp", "ann", "--token=boss")
+    assert "by only-admin: refund" in explained
+
+
+@pytest.mark.parametrize("command", ["reset", "retire"])
+async def test_reset_and_retire_ask_only_in_a_terminal(ring, command):
+    await board_with_history(ring, command)
+    await run(ring, "board", "set-score", command, "bob", 1, "--window=all", "--reason=migration")
+    await run(ring, "top", command, "--window=all")
+    for who in ("only-admin", "boss"):  # the first cannot read the member counts
+        code, shown = await in_terminal(ring, "", "board", command, command, who=who)
+        assert (code, QUESTION in shown) == (1, True)
+    assert "in all" in shown
+    assert await scores(ring, command) == (5010, 10)
+
+    for reply, flags in (("y", ()), ("n", ("--yes",)), ("n", ("--json",))):
+        name = f"{command}{''.join(flags)}-2"
+        await run(ring, "board", "define", name, "--rule=sum")
+        code, shown = await in_terminal(ring, reply, "board", command, name, *flags)
+        assert (code, QUESTION in shown) == (0, not flags)
+        generations = {
+            each["board"]: each["generation"]
+            for each in (await run(ring, "board", "list"))["boards"]
+        }
+        assert generations.get(name) == {"reset": 1, "retire": None}[command]
+
+
+async def test_ring_add_warns_unless_the_new_agent_has_tokens(ring, tmp_path):
+    config, tokens = tmp_path / "ap.toml", tmp_path / "tokens.toml"
+    line = (
+        *("ring", "add", "ap", "--seed", ring["eu"].url, "--region=ap", "--ring=local"),
+        *("--shards=2", "--secret-file", ring.folder / "ring.secret", "--config", config),
+    )
+    assert "--tokens-file" in (await Cli().call(*line, "--dry-run")).stderr
+    assert str(tokens) in await Cli().fails(*line, "--tokens-file", tokens)
+    tokens.write_text("# none yet\n")
+    assert (await Cli().answers(*line, "--tokens-file", tokens, "--dry-run"))["warnings"]
+    tokens.write_text(TOKENS)
+    assert (await Cli().answers(*line, "--tokens-file", tokens))["warnings"] == []
+    assert tomllib.loads(config.read_text())["auth"] == {"tokens_file": str(tokens)}

@@ -1,0 +1,127 @@
+"""`tallyring status` finds an agent that answers, and says what is wrong and what to do."""
+
+from __future__ import annotations
+
+import json
+import socket
+from pathlib import Path
+
+import pytest
+
+from agent.ranks.client import RankClient
+from agent.store.lock import DATABASE
+from cluster.chaos import disks
+from cluster.local_ring.agent import free_port
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.projection_rig import valkey
+from tests.waiting import eventually
+
+
+async def until_status(command, prefix, *parts, never=()):
+    """Run a command until its output starts with `prefix` and contains all `parts`."""
+
+    async def matches():
+        output = (await Cli().call(*command)).output
+        assert not any(text in output for text in never), output
+        return output.startswith(prefix) and all(part in output for part in parts)
+
+    await eventually(matches, poll_s=0.1)
+
+
+async def test_status_of_a_ring_whose_agents_end() -> None:
+    async with LocalRing(("eu", "us")) as ring:
+        line = Cli()
+        by_url = ("status", "--url", ring["us"].url, "--url", ring["eu"].url)
+        by_config = ("status", "--config", ring["us"].config)  # its seed is eu
+        for command in (by_url, by_config):
+            await until_status(command, "Healthy: 2 regions in sync, ranks ")
+
+        ring.kill("us")
+        for command in (by_url, by_config):
+            result = await line.call(*command)
+            assert result.exit_code == 1
+            what, todo = result.output.splitlines()[:2]
+            assert what == f"1 problem: cannot connect to {ring['us'].url}: Connection refused"
+            assert "start it with 'tallyring agent --config FILE'" in todo
+        result = await line.call(*by_url, "--json")
+        document = json.loads(result.stdout)
+        assert (result.exit_code, document["ok"]) == (1, False)
+        assert document["agents"][ring["eu"].url]["agent"] == "eu"
+
+        ring.kill("eu")
+        for command in (by_url, by_config):
+            result = await line.call(*command)
+            assert result.exit_code == 2
+            for name in ("eu", "us"):
+                assert f"cannot connect to {ring[name].url}" in result.stderr
+
+
+async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -> None:
+    line = Cli()
+    async with (
+        valkey(tmp_path / "redis") as redis,
+        LocalRing(("eu", "us"), redis_urls={"us": redis.url}) as ring,
+    ):
+        asked = [("status", "--url", ring[name].url) for name in ("eu", "us")]
+
+        async def all_say(begins: str, *parts: str) -> None:
+            for command in asked:
+                await until_status(command, begins, *parts, never=["has not responded"])
+
+        await all_say("Healthy")
+        database = ring["us"].data_dir / DATABASE
+        moved = database.rename(database.with_name("moved"))
+        await all_say("1 problem: us rejects writes: ", "was removed")
+        both = await line.call(*asked[0], *asked[1][1:])
+        assert both.output.startswith("1 problem: us rejects writes: ")  # once
+        moved.rename(database)
+        await all_say("Healthy")
+        client = RankClient(redis.url, 30.0, 1)
+        await client.command("CONFIG", "SET", "maxmemory", 2**30)
+        await client.command("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        await all_say("1 problem: the Redis of us can evict ranks", "'noeviction'")
+        await client.command("CONFIG", "SET", "maxmemory-policy", "noeviction")
+        await client.close()
+        await all_say("Healthy")
+        await redis.stop()
+        await all_say("1 problem: us cannot write to Redis", "check that the server")
+
+
+async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cluster.commands.status.SILENCE_S", 0.2)
+    with socket.create_server(("127.0.0.1", 0)) as hangs:  # takes connections, answers nothing
+        result = await Cli().call("status", "--url", f"http://127.0.0.1:{hangs.getsockname()[1]}")
+    assert result.exit_code == 2
+    assert "did not respond within" in result.stderr
+    assert "overloaded" in result.stderr
+    assert "start it with" not in result.stderr
+
+
+async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
+    seed = f"http://127.0.0.1:{free_port()}"
+    async with LocalRing(("eu",)) as ring:
+        await until_status(("status", "--url", ring["eu"].url), "Healthy: 1 region")
+        ring.change("eu", "ring", "seeds", [seed])
+        for emptied in (False, True):
+            await ring.stop("eu")
+            if emptied:
+                disks.empty(ring["eu"])
+            await ring.start("eu")
+            said = (await Cli(ring["eu"]).call("status")).output
+            assert said.startswith(
+                f"1 problem: eu has no peers and is waiting for its seeds: {seed}"
+            )
+
+
+async def test_agents_with_different_secrets_are_named() -> None:
+    async with LocalRing(("eu", "us")) as ring:
+        command = ("status", "--url", ring["us"].url)
+        await until_status(command, "Healthy: 2 regions")
+        await ring.stop("us")
+        secret = ring.folder / "other.secret"
+        secret.write_text("of another ring, or mistyped")
+        secret.chmod(0o600)
+        ring.change("us", "ring", "secret_file", str(secret))
+        await ring.start("us")
+        await until_status(command, "1 problem: us and eu have different secrets", never=["remove"])

@@ -1,0 +1,257 @@
+"""All agents certify the same final of a closed window, and never change it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.boards.definition import Definition, check
+from agent.boards.rules.base import Group
+from agent.boards.windows.spec import WindowSpec
+from agent.crdt.slot import Kind
+from agent.crdt.space import MARKS_SPACE
+from agent.entry import Entry
+from agent.finals.copies import Copies
+from agent.finals.steps import Copied, CopyStandings
+from agent.replica.board_changes import Define
+from agent.replica.collection import DeleteCells
+from agent.replica.entries import Write
+from agent.replica.final_marks import StoreFinalChunks
+from agent.replica.moderation import Erase, SetBan
+from agent.store.commit_queue import CommitQueue
+from tests.integration.fixtures.finals_rig import (
+    CLOSED,
+    certified,
+    final,
+    overridden,
+    rows,
+    scores,
+    shown,
+    space_of,
+    with_cup,
+)
+from tests.integration.fixtures.gossip_rig import Agent, same_cells
+from tests.integration.fixtures.ring_rig import (
+    DAY,
+    DAY_ID,
+    MINUTE,
+    NAMES,
+    NOON,
+    lacks,
+    put_back,
+    ring_of,
+    same_state,
+    writes_alone,
+)
+from tests.waiting import eventually
+
+
+async def test_every_region_certifies_the_same_final(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        a, b, c = ring.agents.values()
+        await a.do(scores(p=100, x=7))
+        await b.do(scores(at_ms=NOON + MINUTE, q=100, p=90))
+        await c.do(scores(r=40, x=8))
+        await a.do(SetBan(b"r", "cup", None, "cheat", "op"))
+        ring.clock.ms = CLOSED
+        told = await certified(ring)
+        assert (told.version, told.members, told.agents) == (0, 3, NAMES)
+        assert shown(await rows(a)) == [(1, "p", 100), (2, "q", 100), (3, "x", 8)]
+
+
+async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        for number, agent in enumerate(ring.agents.values(), 1):
+            entries = [Entry("m", add=number, at=NOON), Entry(agent.name, add=1, at=NOON)]
+            await agent.do(Write((Group("daily", entries, range(2)),)))
+        ring.clock.ms = CLOSED
+        await certified(ring, "daily")
+        found = shown(await rows(ring.agents["b"], "daily"))
+        assert found[0] == (1, "m", 6)
+        assert {name for _, name, _ in found} == {"m", *NAMES}
+
+
+async def test_an_agent_copies_one_window_at_a_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make, running, most = Copies.make, Counter[int](), 0
+
+    async def counted(copies: Copies, copy: CopyStandings) -> Copied | None:
+        nonlocal most
+        running[id(copies)] += 1
+        most = max(most, running[id(copies)])
+        try:
+            return await make(copies, copy)
+        finally:
+            running[id(copies)] -= 1
+
+    monkeypatch.setattr(Copies, "make", counted)
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await a.do(scores(p=100))
+        await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
+        await same_state(ring)
+        ring.clock.ms = CLOSED
+        for board in ("cup", "daily"):  # their days end together
+            await certified(ring, board)
+    assert most == 1
+
+
+async def test_more_rows_than_one_chunk_keep_their_order(tmp_path: Path) -> None:
+    async with ring_of(tmp_path, ("a", "b")) as ring:
+        await with_cup(ring)
+        names = [f"m{number:04}" for number in range(1_234)]
+        entries = [Entry(name, score=number % 100, at=NOON) for number, name in enumerate(names)]
+        await ring.agents["a"].do(Write((Group("cup", entries, range(len(entries))),)))
+        ring.clock.ms = CLOSED
+        told = await certified(ring)
+        assert told.members == len(names)
+        best_first = sorted(names, reverse=True)  # equal times: by name, as Redis orders them
+        want = sorted(best_first, key=lambda name: -(int(name[1:]) % 100))
+        assert [row.member for row in await rows(ring.agents["b"])] == [n.encode() for n in want]
+        assert [row.rank for row in await rows(ring.agents["b"])] == [*range(1, 1_235)]
+
+
+async def test_nothing_is_certified_while_a_member_is_away(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        await writes_alone(ring, "c", scores(p=5))
+        await ring.agents["a"].do(scores(q=4))
+        await eventually(lambda: same_cells(ring.agents["a"], ring.agents["b"]))
+        ring.clock.ms = CLOSED
+        a = ring.agents["a"]
+        await eventually(lambda: a.certifier.status().waiting.get("c"))
+        assert (await final(a)).in_force is None
+        await ring.start("c")
+        await certified(ring)
+        assert shown(await rows(a)) == [(1, "p", 5), (2, "q", 4)]
+
+
+@pytest.mark.parametrize("name", NAMES)
+async def test_an_agent_that_was_stopped_in_between_goes_on(tmp_path: Path, name: str) -> None:
+    """It may have frozen or not: what it has said stands, and what it has not it says again."""
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        await ring.agents["b"].do(scores(p=1, q=2))
+        await same_state(ring)
+        ring.clock.ms = CLOSED
+
+        async def said() -> bool:
+            its = await final(ring.agents[name])
+            return its.said(Kind.DIGEST, name) is not None
+
+        await eventually(said)
+        await ring.stop(name)
+        await ring.start(name)
+        await certified(ring)
+
+
+async def test_an_older_file_that_is_put_back_fetches_the_rows_again(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        await writes_alone(ring, "c", scores(p=3))
+        await ring.start("c")
+        ring.clock.ms = CLOSED
+        told = await certified(ring)
+        await ring.stop("c")
+        put_back(ring, "c")
+        c = await ring.start("c", put_back=True)
+        assert await certified(ring) == told
+
+        async def fetched() -> bool:
+            return c.certifier.counts.fetched == 1
+
+        await eventually(fetched)
+
+
+async def test_a_name_erased_while_rows_are_fetched_is_not_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The purge of the name has passed by before the rows are there."""
+    submit = CommitQueue.submit
+    async with ring_of(tmp_path) as ring:
+        await with_cup(ring)
+        await writes_alone(ring, "c", scores(p=3, q=2))
+        await ring.start("c")
+        ring.clock.ms = CLOSED
+        await certified(ring)
+        await ring.stop("c")
+        put_back(ring, "c")
+
+        async def confirmed() -> bool:
+            return ring.agents["c"].collector.counts.confirmed == 1
+
+        async def late(queue: CommitQueue, operation: Any) -> Any:
+            if isinstance(operation, StoreFinalChunks) and not queue.state.erased.closed(b"q"):
+                await submit(queue, Erase(b"q", bytes(16)))
+                await eventually(confirmed)
+            return await submit(queue, operation)
+
+        monkeypatch.setattr(CommitQueue, "submit", late)
+        await ring.start("c", put_back=True)
+
+        async def nameless(agent: Agent) -> bool:
+            return [row.member for row in await rows(agent)] == [b"p", None]
+
+        await ring.all(nameless)
+
+
+async def test_a_window_is_collected_only_when_all_have_certified_it(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        await overridden(ring)
+        a = ring.agents["a"]
+        ring.clock.ms = NOON + 5 * DAY
+        await eventually(lambda: a.certifier.status().pending == 0)
+        assert not a.queue.state.marks.collects(space_of(a))
+        await ring.start("c")
+        await certified(ring, version=1)
+        ring.clock.ms += 2 * DAY  # in which what c brought could be listed
+        for agent in ring.agents.values():
+            space = space_of(agent)
+
+            async def gone(agent: Agent = agent, space: bytes = space) -> bool:
+                found = await agent.readers.read(lambda its: its.spaces())
+                marks = await agent.readers.read(lambda its: its.slots_of(MARKS_SPACE, space))
+                kinds = {slot[0] for slot, _ in marks}
+                return space not in found and kinds == {Kind.OVERRIDE, Kind.CERTIFICATE}
+
+            await eventually(gone)
+        await same_state(ring)
+        await certified(ring, version=1)
+
+
+async def test_a_window_without_certify_is_collected_without_a_final(tmp_path: Path) -> None:
+    async with ring_of(tmp_path) as ring:
+        day = WindowSpec("day", keep="2d", certify=False)
+        board = Definition(rule="best", windows=(WindowSpec("all"), day))
+        await ring.agents["a"].do(Define("cup", check(board)))
+        await ring.all(lambda agent: agent.queue.state.catalog.find("cup"))
+        await ring.agents["a"].do(scores(p=1))
+        space = space_of(ring.agents["a"])
+        ring.clock.ms = NOON + 5 * DAY
+        await ring.all(lambda agent: lacks(agent, DAY_ID))
+
+        async def gone(agent: Agent) -> bool:
+            return space not in await agent.readers.read(lambda its: its.spaces())
+
+        await ring.all(gone)
+        assert (await final(ring.agents["b"])).in_force is None
+
+
+async def test_marks_of_a_final_are_dropped_by_nobody_before(tmp_path: Path) -> None:
+    async with ring_of(tmp_path, ("a",)) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await a.do(scores(p=1))
+        ring.clock.ms = CLOSED
+        await certified(ring)
+        space = space_of(a)
+        said = await a.readers.read(lambda found: found.slots_of(MARKS_SPACE, space))
+        keys = tuple((MARKS_SPACE, space, slot) for slot, _ in said)
+        await a.do(DeleteCells(keys))
+        assert await a.readers.read(lambda found: found.slots_of(MARKS_SPACE, space)) == said

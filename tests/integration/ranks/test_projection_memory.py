@@ -1,0 +1,128 @@
+"""With too little memory Redis serves the windows that fit; the others say why not."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from agent.errors import Unavailable
+from agent.projection.status import Counts
+from agent.ranks.keys import Keys
+from tests.integration.fixtures.projection_rig import Rig, rig, valkey
+from tests.waiting import eventually
+
+KEYS = Keys()
+
+BOARDS = 8
+MEMBERS = 1_000
+SCORES = {f"{number:0200}": number for number in range(1, MEMBERS + 1)}
+LOOKS = 40  # of the agent at Redis: one each 0.05 s
+
+
+@pytest.fixture
+async def agent(tmp_path: Path) -> AsyncIterator[Rig]:
+    async with valkey(tmp_path / "redis") as server, rig(tmp_path / "eu", server.url) as made:
+        for number in range(BOARDS):
+            made.define(f"b{number}", rule="sum", ties="shared")
+            made.add(f"b{number}", SCORES)
+        yield made
+
+
+async def squeeze(agent: Rig) -> None:
+    """Leave Redis room for about half of the boards."""
+    empty = int((await agent.redis.info("memory"))["used_memory"])
+    async with agent.projecting():
+        await agent.projected(f"b{BOARDS - 1}")
+    full = int((await agent.redis.info("memory"))["used_memory"])
+    await agent.redis.flushall()
+    await agent.redis.config_set("maxmemory", (empty + full) // 2)
+
+
+async def served(agent: Rig) -> dict[str, str]:
+    """By board: nothing where it is served right, else why it is not served."""
+    found = {}
+    for number in range(BOARDS):
+        board, why = f"b{number}", ""
+        try:
+            right = await agent.scores(board) == SCORES
+        except Unavailable as error:
+            right, why = error.code == "rebuilding", error.detail
+        assert right, board
+        found[board] = why
+    return found
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy: str) -> None:
+    await agent.redis.config_set("maxmemory-policy", policy)
+    await squeeze(agent)
+    projector = agent.projector
+    async with agent.projecting():
+
+        async def settled() -> bool:
+            answers = [*(await served(agent)).values()]
+            return 2 <= answers.count("") < BOARDS and all(
+                not why or "no memory" in why for why in answers
+            )
+
+        await eventually(settled)
+        assert projector.memory.evicts == (policy != "noeviction")
+        before = projector.status().counts
+
+        async def later() -> bool:
+            return projector.status().counts.batches >= before.batches + LOOKS
+
+        await eventually(later)
+        assert work(projector.status().counts) - work(before) <= 3 * BOARDS * MEMBERS
+        assert projector.status().counts.rebuilds == before.rebuilds
+        if projector.memory.evicts:
+            whole_ones = [board for board, why in (await served(agent)).items() if not why]
+            assert await agent.redis.delete(KEYS.board(whole_ones[0], "all"))
+
+            async def noticed() -> bool:
+                await served(agent)  # never as an empty one
+                return projector.status().counts.lost > before.lost
+
+            await eventually(noticed)
+        await agent.redis.config_set("maxmemory", 0)
+
+        async def whole() -> bool:
+            return not any((await served(agent)).values())
+
+        await eventually(whole)
+        assert not projector.memory.waiting()
+
+
+# More than backfills may use. Of so small a server a hundredth is less than one request takes.
+@pytest.mark.parametrize("share", [0.9, 0.97])
+async def test_a_board_without_room_beside_its_old_set_is_filled_in_its_place(
+    agent: Rig, share: float
+) -> None:
+    async with agent.projecting():
+        await agent.projected(f"b{BOARDS - 1}")
+        await agent.redis.zadd(KEYS.board("b0", "all"), {next(iter(SCORES)): 999})
+        used = int((await agent.redis.info("memory"))["used_memory"])
+        await agent.redis.config_set("maxmemory", int(used / share))
+        assert agent.projector.rebuild(["b0"])
+        await agent.serving(SCORES, "b0")
+        assert not agent.projector.memory.waiting()
+
+
+async def test_a_policy_that_evicts_every_rebuild_comes_with_advice(agent: Rig) -> None:
+    await agent.redis.config_set("maxmemory-policy", "allkeys-lru")
+    await agent.redis.config_set("maxmemory", 2**30)
+    async with agent.projecting():
+
+        async def gives_up() -> bool:
+            await agent.redis.flushall()  # as an eviction of the watermark
+            return "evicts each rebuild" in agent.projector.status().error
+
+        await eventually(gives_up)
+        assert "set its maxmemory-policy to 'noeviction'" in agent.projector.status().error
+
+
+def work(counts: Counts) -> int:
+    """How many members were written."""
+    return counts.members + counts.refilled

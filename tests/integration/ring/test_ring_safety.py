@@ -1,0 +1,238 @@
+"""Partitioned or misconfigured agents wait or raise an alarm instead of serving wrong results."""
+
+from contextlib import asynccontextmanager
+
+import aiohttp
+import pytest
+
+from agent.boards.windows.zones import zone_of
+from agent.gossip import zone_check
+from cluster.local_ring.ring import SHARDS, LocalRing
+from tests.integration.fixtures.gossip_rig import running
+from tests.integration.fixtures.local_ring_rig import all_met, refused_start
+from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.skipif(SHARDS > 1, reason="counts alarms and peers of a single shard")
+
+DAY = "day:2026-11-30"
+WINDOW = path("boards", "b", "windows", DAY)
+DAYS = [{"name": "day", "keep": "2d"}]
+CLOSED = at(hours=13)
+
+
+@asynccontextmanager
+async def stopped_agents(*names, links=False):
+    async with (
+        aiohttp.ClientSession() as session,
+        LocalRing((), links=links, settings=SETTINGS) as ring,
+    ):
+        for name in names:
+            await ring.add(name, start=False)
+        yield Regions(ring, session)
+
+
+async def metric_reaches(regions, name, metric, value):
+    async def matches():
+        return await regions.metric(name, f"tallyring_{metric}") == value
+
+    await eventually(matches)
+
+
+async def alarm(regions, name, alarm_name, *, raised=True):
+    await metric_reaches(regions, name, f'alarm_raised{{alarm="{alarm_name}"}}', raised)
+
+
+async def final(regions, name, **expected):
+    """Wait for final standings with the expected fields."""
+    document = {}
+
+    async def matches():
+        nonlocal document
+        status, document = await regions.ask(name, "GET", f"{WINDOW}/final")
+        return status == 200 and all(document[key] == value for key, value in expected.items())
+
+    await eventually(matches)
+    return document
+
+
+async def restart_from_before_the_join(regions, seeds, rule="sum"):
+    """Leave `a` partitioned, unaware of `b` and with 1 of 21 members, after the day has ended."""
+    ring, amount = regions.ring, {"add" if rule == "sum" else "score": 1}
+    await regions.start("a")
+    await regions.define("b", rule=rule, windows=DAYS)
+    await regions.write("a", "b", member="ann", **amount)
+    await ring.stop("a")
+    regions.put_away("a")
+    await regions.start("a")
+    await regions.start("b")
+    await all_met(regions.session, ring)
+    await ring.stop("a")
+    for number in range(20):
+        await regions.write("b", "b", member=f"m{number}", **amount)
+    regions.bring_back("a")
+    ring.change("a", "ring", "seeds", seeds)
+    ring.cut_off("a")
+    await regions.start("a")
+    await regions.set_clock(CLOSED)
+
+
+async def test_partitioned_agent_waits_for_its_seed():
+    async with stopped_agents("a", "b", links=True) as regions:
+        seed = regions.ring["b"].advertise
+        await restart_from_before_the_join(regions, [seed])
+        await alarm(regions, "a", "seeds_unreachable")
+        status, problem = await regions.ask("a", "GET", f"{WINDOW}/final")
+        assert (status, problem["code"]) == (404, "not_certified")
+        assert seed in problem["detail"]
+        regions.ring.heal()
+        for name in "ab":
+            standings = await final(regions, name)
+            assert (standings["total"], standings["conflict"]) == (21, False)
+        await alarm(regions, "a", "seeds_unreachable", raised=False)
+
+
+async def test_agent_with_peers_waits_for_an_unknown_seed():
+    async with stopped_agents("a", "b", "c") as regions:
+        await regions.start("a")
+        regions.ring.change("b", "ring", "seeds", [regions.ring[name].url for name in "ac"])
+        await regions.start("b")
+        await regions.define("b", rule="sum", windows=DAYS)
+        await regions.write("b", "b", member="ann", add=1)
+        await regions.set_clock(CLOSED)
+        await alarm(regions, "b", "seeds_unreachable")
+        assert await regions.metric("b", "tallyring_finals_certified_total") == 0
+        await regions.start("c")
+        assert (await final(regions, "b"))["certificate"]["agents"] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(("rule", "revise"), [("sum", True), ("best", False)])
+async def test_certificate_that_omits_a_writer_is_a_conflict_until_revised(rule, revise):
+    async with stopped_agents("a", "b", links=True) as regions:
+        await restart_from_before_the_join(regions, [], rule)
+        await final(regions, "a", total=1, conflict=False)
+        regions.ring.heal()
+        for name in "ab":
+            await final(regions, name, total=1, conflict=True, late=20)
+            await alarm(regions, name, "final_conflict")
+        if revise:
+            await regions.send("b", "POST", f"{WINDOW}/certify", {"revise": True})
+            await final(regions, "a", total=21, conflict=False)
+            await alarm(regions, "a", "final_conflict", raised=False)
+        else:  # the conflict outlives the entries that revealed it
+            await regions.set_clock(at(days=5))
+            await final(regions, "a", late=0)
+            await regions.ring.stop("a")
+            await regions.start("a")
+            assert (await final(regions, "a"))["conflict"]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+async def test_agent_that_is_its_only_seed_certifies_and_expires_keys(host):
+    async with stopped_agents("a") as regions:
+        regions.ring.change("a", "ring", "seeds", [f"http://{host}:{regions.ring['a'].port}/"])
+        await regions.start("a")
+        await regions.define("b", rule="sum", windows=DAYS)
+        await regions.write("a", "b", member="ann", add=1, key="k", at=at())
+        assert await regions.records() == {"a": 1}
+        await regions.set_clock(CLOSED)
+        await final(regions, "a", total=1)
+        await metric_reaches(regions, "a", "facts", 0)
+
+
+async def test_replicated_retry_in_the_same_region_times_out_again():
+    async with stopped_agents("a", "a2", "b") as regions:
+        ring = regions.ring
+        ring.change("a2", "agent", "region", "a")
+        for name in ring.agents:
+            ring.change(name, "gossip", "replicated_s", 0.3)
+            await regions.start(name)
+        await all_met(regions.session, ring)
+        await regions.define("b", rule="sum")
+        url = path("boards", "b", "entries") + "?ack=replicated"
+
+        async def write(name, key):
+            entry = {"member": "ann", "add": 1, "key": key, "at": at()}
+            return (await regions.ask(name, "POST", url, entry))[0]
+
+        async def replicated(key):
+            return await write("a2", key) == 200
+
+        await eventually(lambda: replicated("first"))
+        await regions.kill("b")
+        assert await write("a", "second") == 504
+        await regions.holds({"b": {"all": {"ann": 2}}})
+        assert await write("a2", "second") == 504
+        await regions.start("b")
+        await eventually(lambda: replicated("second"))
+        await regions.holds({"b": {"all": {"ann": 2}}})
+
+
+async def test_unreachable_peer_has_a_last_success_metric_after_a_restart():
+    async with stopped_agents("a", "b") as regions:
+        for name in "ab":
+            await regions.start(name)
+        await all_met(regions.session, regions.ring)
+        for name in "ba":
+            await regions.ring.stop(name)
+        await regions.start("a")
+        assert await regions.metric("a", 'tallyring_peer_last_success_ms{peer="b"}') == 0
+
+
+def peer_in_this_process(ring, seeds=None, **options):
+    secret = (ring.folder / "ring.secret").read_bytes()
+    return running(ring.folder, "peer", seeds, ring="local", secret=secret, **options)
+
+
+async def test_wildcard_address_warns_and_raises_an_alarm_once_there_are_peers():
+    async with stopped_agents("a") as regions:
+        ring = regions.ring
+        ring.change("a", "agent", "listen", f"0.0.0.0:{ring['a'].port}")
+        ring.change("a", "ring", "advertise", "")
+        await regions.start("a")
+        assert "advertise_missing" in ring["a"].log.read_text()
+        await alarm(regions, "a", "advertise_missing", raised=False)
+        await ring.stop("a")
+        async with peer_in_this_process(ring, calls=False) as peer:
+            ring.change("a", "ring", "seeds", [peer.url])
+            await regions.start("a")
+            await alarm(regions, "a", "advertise_missing")
+            await ring.stop("a")
+
+
+async def test_alarm_names_only_zones_in_use_whose_rules_differ(monkeypatch):
+    other_rules = {"America/Vancouver": "America/Phoenix", "Europe/Paris": "Africa/Lagos"}
+    monkeypatch.setattr(zone_check, "zone_of", lambda name: zone_of(other_rules.get(name, name)))
+    async with stopped_agents("a") as regions:
+        ring = regions.ring
+        await regions.start("a")
+        for board, zone in (("b", "Europe/Paris"), ("c", "Asia/Tokyo")):
+            await regions.define(board, rule="sum", windows=[{"name": "hour", "zone": zone}])
+        async with peer_in_this_process(ring, [ring["a"].url]):
+            await alarm(regions, "a", "tzdata_differs")
+            await ring.stop("a")
+            await regions.start("a")
+            await alarm(regions, "a", "tzdata_differs")
+            alarms = (await regions.send("a", "GET", "/v1/ring"))["alarms"]
+            assert any("peer (Europe/Paris)" in text for text in alarms)
+            await regions.send("a", "DELETE", path("boards", "b"))
+            await alarm(regions, "a", "tzdata_differs", raised=False)
+            await ring.stop("a")
+
+
+async def test_changing_the_shard_count_without_a_split_changes_no_data():
+    async with stopped_agents("a") as regions:
+        ring = regions.ring
+        await regions.start("a")
+        await regions.define("b", rule="sum")
+        await ring.stop("a")
+
+        def files():
+            return {
+                file: file.is_file() and file.read_bytes() for file in ring["a"].data_dir.rglob("*")
+            }
+
+        before = files()
+        ring.change("a", "ring", "shards", 2)
+        assert "tallyring ring split" in await refused_start(ring, "a")
+        assert files() == before

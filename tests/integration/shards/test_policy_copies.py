@@ -1,0 +1,38 @@
+"""A shard resumes copying shard 0's bans and erasures where it stopped."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from agent.region import policy_copies
+from agent.region.policy_copies import PolicyCopies
+from agent.replica.moderation import Erase, SetBan
+from tests.integration.fixtures.gossip_rig import running
+
+
+async def test_a_restarted_shard_copies_only_new_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr(policy_copies, "CHECKPOINT_LSNS", 10)
+    copied = []
+    async with running(tmp_path, "a", calls=False) as first:
+
+        async def ask(_shards, _shard, asked):
+            source = PolicyCopies(SimpleNamespace(own=0), first.queue, first.readers)
+            answer = await source.answer(asked)
+            copied.append({row.member for row in answer.rows})
+            return answer
+
+        async def start_and_copy():
+            async with running(tmp_path, "b", calls=False) as second:
+                await PolicyCopies(SimpleNamespace(own=1), second.queue, second.readers)._turn()
+                return second.queue.state
+
+        monkeypatch.setattr(policy_copies, "SHARD_POLICY", SimpleNamespace(ask=ask))
+        for number in range(20):
+            await first.do(Erase(b"p%d" % number, bytes(16)))
+        await first.readers.flush()
+        await start_and_copy()
+        await first.do(SetBan(b"bot", "", None, "", "ops"))
+        state = await start_and_copy()
+    assert len(copied[0]) >= 20
+    assert copied[1] == {b"bot"}
+    assert (len(state.erased), state.bans.hidden("")) == (20, [b"bot"])
