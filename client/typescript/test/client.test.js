@@ -1,6 +1,6 @@
-// Run by tests/integration/clients/test_client_typescript.py, which passes the URLs of two regions, a lossy
-// link to the first, and a closed port. Most tests use one region: after a failover they would race
-// with replication.
+// Run by tests/integration/clients/test_client_typescript.py, which passes the URLs of two
+// regions, a lossy link to the first, and a closed port. Most tests use one region: after a failover
+// they would race with replication.
 import assert from "node:assert/strict";
 import { appendFile, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
