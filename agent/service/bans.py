@@ -254,6 +254,11 @@ class ListBans(ReadAfter):
     cursor: str | None = None
     limit: int = PAGE_DEFAULT
 
+    def check_before_waiting(self) -> None:
+        """Reject an invalid cursor."""
+        if self.cursor is not None:
+            name_bytes(self.cursor, "cursor")
+
 
 @action("admin", boards="any", placement="policy_copy")
 async def list_bans(context: Context, request: ListBans) -> BansAnswer:

@@ -147,6 +147,11 @@ class ShowAmong(RankRead):
 
     among: AmongRequest
 
+    def check_before_waiting(self) -> None:
+        """Reject an invalid name."""
+        for at, name in enumerate(dict.fromkeys(self.among.members)):
+            name_bytes(name, f"members[{at}]")
+
 
 @action("read", load=Reads.FRIENDS)
 async def show_among(context: Context, request: ShowAmong) -> AmongAnswer:
@@ -158,6 +163,7 @@ async def show_among(context: Context, request: ShowAmong) -> AmongAnswer:
     async with services.room_for(len(members)):
         view = await services.ranks.among(placed, members)
         fresh = freshness_of(view.as_of, services.now_ms())
+        fresh.require(request.max_lag_ms)  # before the details of thousands are read
         entries = await completed(services, placed, view.entries)
     there = {entry.member for entry in entries}
     return AmongAnswer(

@@ -97,6 +97,10 @@ class ReadCounter(FreshRead):
         """The name that selects the shard."""
         return self.name
 
+    def check_before_waiting(self) -> None:
+        """Reject an invalid name."""
+        name_bytes(self.name, "name")
+
 
 @action("read", boards="counters", placement="member")
 async def read_counter(context: Context, request: ReadCounter) -> CounterAnswer:

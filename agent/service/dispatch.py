@@ -43,6 +43,9 @@ class ReadAfter(Request, kw_only=True):
 
     after: str | None = None
 
+    def check_before_waiting(self) -> None:
+        """Reject invalid arguments, which would otherwise end as a retryable `too_stale`."""
+
 
 class FreshRead(ReadAfter, kw_only=True):
     """A read that fails with `too_stale` if its result lags by more than `max_lag_ms`."""
@@ -228,6 +231,7 @@ async def _execute(
     if action.load is not None:
         services.overload.check(action.load)
     if isinstance(request, ReadAfter) and request.after is not None:
+        request.check_before_waiting()
         until_s = context.until_s = deadline(services)
         if isinstance(request, RankRead):
             await shown_after(services, request.after, request.board, request.window, until_s)

@@ -75,6 +75,7 @@ async def show_page(context: Context, request: ShowPage) -> PageAnswer:
     services = context.services
     placed = services.window(request.board, request.window)
     async with services.room_for(request.limit):
+        services.overload.check(Reads.RANKS)  # again, because a large page may have waited
         if request.cursor is None:
             view = await services.ranks.page(placed, request.offset, request.limit)
         elif request.offset:
@@ -154,6 +155,10 @@ class ShowMember(RankRead):
     previous: bool = False
     exact: bool | None = None
     details: bool = True
+
+    def check_before_waiting(self) -> None:
+        """Reject an invalid name."""
+        name_bytes(self.member)
 
 
 @action("read", load=Reads.RANKS)

@@ -28,13 +28,21 @@ class ShowScoreRank(RankRead):
 
     score: str | None = None
 
+    def score_text(self) -> str:
+        """The score, or `Malformed` if it is missing."""
+        if self.score is None:
+            raise Malformed("is required", field="score", hint="for example ?score=60")
+        return self.score
+
+    def check_before_waiting(self) -> None:
+        """Reject a missing score."""
+        self.score_text()
+
 
 @action("read", load=Reads.RANKS)
 async def show_score_rank(context: Context, request: ShowScoreRank) -> ScoreRankAnswer:
     """Get the rank that a score would have."""
-    services, text = context.services, request.score
-    if text is None:
-        raise Malformed("is required", field="score", hint="for example ?score=60")
+    services, text = context.services, request.score_text()
     placed = services.window(request.board, request.window)
     score_format, encoding = placed.definition.score_format, placed.encoding
     try:

@@ -245,6 +245,11 @@ async def test_a_write_that_never_arrives_is_too_stale(tmp_path, monkeypatch) ->
             answer = await api.get(f"{path}?after=63-ffff-1")
             assert (answer.status, answer.code) == (503, "too_stale")
             assert answer.headers["Retry-After"]
+        name, board = "x" * 300, "/v1/boards/counters"
+        for path in (f"/v1/counters/{name}", f"{board}/entries/{name}", f"{board}/rank"):
+            invalid, waiting = await api.get(path), await api.get(f"{path}?after=63-ffff-1")
+            assert invalid.status in (400, 413, 422)
+            assert (waiting.status, waiting.code) == (invalid.status, invalid.code)
 
 
 # --- the agent itself --------------------------------------------------------------------
