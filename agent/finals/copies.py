@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import islice
 
@@ -91,16 +92,21 @@ class Copies:
         ordered = await self._readers.read(
             lambda snapshot: Ordered(snapshot, copy.window, copy.state, Pace())
         )
+        # Cancellation does not stop a running step, and closing SQLite under it crashes the
+        # process. One thread therefore runs the steps and then the close.
+        thread = ThreadPoolExecutor(1, "tallyring-copy")
+        run = partial(asyncio.get_running_loop().run_in_executor, thread)
         try:
             if not copy.fits(ordered.summed.total):
                 return None
-            hash_ = await asyncio.to_thread(ordered.hash, copy.key, Pace())
+            hash_ = await run(ordered.hash, copy.key, Pace())
             parts = copied_parts(copy, ordered, hash_)
-            while (part := await asyncio.to_thread(next, parts, None)) is not None:
+            while (part := await run(next, parts, None)) is not None:
                 await self._queue.submit(part)
                 await asyncio.sleep(REST_S if part.members is None else 0)
         finally:
-            ordered.close()
+            thread.submit(ordered.close)
+            thread.shutdown(wait=False)
         return Copied(hash_, ordered.summed.lsn)
 
     async def get(self, space: bytes, certificate: Certificate) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.entry import Entry
 from agent.finals.copies import Copies
+from agent.finals.standings import Ordered
 from agent.finals.steps import Copied, CopyStandings
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
@@ -100,6 +102,29 @@ async def test_an_agent_copies_one_window_at_a_time(
         for board in ("cup", "daily"):  # their days end together
             await certified(ring, board)
     assert most == 1
+
+
+async def test_stopping_does_not_close_standings_that_a_thread_reads(tmp_path, monkeypatch):
+    hash_, close, events, stopped = Ordered.hash, Ordered.close, [], threading.Event()
+
+    def slow_hash(*arguments):
+        events.append("started")
+        stopped.wait()
+        events.append("resumed")
+        return hash_(*arguments)
+
+    monkeypatch.setattr(Ordered, "hash", slow_hash)
+    monkeypatch.setattr(Ordered, "close", lambda self: (events.append("closed"), close(self)))
+    try:
+        async with ring_of(tmp_path, ("a",)) as ring:
+            await with_cup(ring)
+            await ring.agents["a"].do(scores(p=100))
+            ring.clock.ms = CLOSED
+            await eventually(lambda: events)
+    finally:
+        stopped.set()
+    await eventually(lambda: len(events) == 3)
+    assert events == ["started", "resumed", "closed"]
 
 
 async def test_more_rows_than_one_chunk_keep_their_order(tmp_path: Path) -> None:
