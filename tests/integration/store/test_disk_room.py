@@ -53,7 +53,7 @@ async def test_low_disk_space_rejects_only_new_keys_until_there_is_room(tmp_path
     disk = SimpleNamespace(total=1_000 * MB, free=500 * MB)
     monkeypatch.setattr("agent.store.disk_room.shutil", SimpleNamespace(disk_usage=lambda _: disk))
     monkeypatch.setattr("agent.store.disk_room.CHECK_S", 0.01)
-    async with running_api(tmp_path) as api, asyncio.TaskGroup() as tasks:
+    async with running_api(tmp_path, stopped=["disk_room"]) as api, asyncio.TaskGroup() as tasks:
         room, at = api.services.disk, rfc3339(now_ms())
         watch = tasks.create_task(room.watch(api.readers, api.queue._committer, 10 * MB, 1))
 
