@@ -283,7 +283,7 @@ class SqliteDisk(Disk):
     def _compare(self) -> None:
         """Compare all that the files hold with what they must hold."""
         state, expected, snapshot = self._store.state(), self._state, self.snapshot()
-        names = {field.name for field in fields(State)} - FROM_CELLS
+        names = {field.name for field in fields(State) if field.compare} - FROM_CELLS
         held = {
             **{name: getattr(state, name) for name in names},
             "cursors": [*state.cursors.items()],
