@@ -242,13 +242,15 @@ class LocalAgent:
             return words_of(error)
 
     def write_config(self) -> None:
-        """Write its settings as TOML."""
+        """Write its settings as TOML, atomically: other threads and processes read the file."""
         lines = []
         for section, fields in self.settings.items():
             lines.append(f"[{section}]")
             lines += [f"{name} = {json.dumps(value)}" for name, value in fields.items()]
             lines.append("")
-        self.config.write_text("\n".join(lines))
+        draft = self.config.with_suffix(".new")
+        draft.write_text("\n".join(lines))
+        draft.replace(self.config)
 
     def end_valkey(self) -> None:
         """Stop the Valkey that a killed agent left behind.
