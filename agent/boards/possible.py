@@ -78,6 +78,9 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.ADJUSTMENT: ((0, 1), _TIMES),
     Kind.OVERLAY: ((0, 1), _TIMES),
     Kind.SINCE_CORRECTION: (_HYBRID, _SCORES),  # these include the bounds of BEST
+    Kind.GROUP: (_HYBRID, _COUNTS),
+    Kind.SEAT: (_PAST, _COUNTS),
+    Kind.DIVISION: (_COUNTS, _COUNTS),
     Kind.DEFINITION: ((0, (GENERATION_MAX + 1 << 32) - 1), _HYBRID),
     Kind.GENERATION: ((0, GENERATION_MAX), _POSITIVE),
     Kind.AGENT: ((0, 2 * EPOCH_MAX), (Status.ACTIVE, Status.REMOVED)),

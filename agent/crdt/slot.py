@@ -38,6 +38,9 @@ class Kind(IntEnum):
     ADJUSTMENT = ord("O")  # one: a correction or an import, which adds to the counters
     OVERLAY = ord("P")  # one: the same beside a best or latest register, without a total
     SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
+    GROUP = ord("Q")  # name: a member's group, by grouping
+    SEAT = ord("U")  # name: a member's division, by grouping
+    DIVISION = ord("Y")  # replica: the division being filled; part = grouping, NUL, tier
     DEFINITION = ord("D")  # name: a board's definition, by the agent that wrote it
     GENERATION = ord("G")  # one: a board's generation
     AGENT = ord("R")  # one: an agent's status and address
@@ -64,7 +67,7 @@ KINDS_OF_ONE = frozenset(
     }
 )
 KINDS_OF_REPLICA = frozenset(
-    {Kind.UP, Kind.DOWN, Kind.HLL, Kind.SKETCH, Kind.TOP, Kind.INCARNATION}
+    {Kind.UP, Kind.DOWN, Kind.HLL, Kind.SKETCH, Kind.TOP, Kind.INCARNATION, Kind.DIVISION}
 )
 KINDS_OF_KEY = frozenset({Kind.RECORD, Kind.COMPENSATION})
 KINDS_OF_NAME = frozenset(Kind) - KINDS_OF_ONE - KINDS_OF_REPLICA - KINDS_OF_KEY
