@@ -12,6 +12,8 @@ import msgspec
 from agent.errors import Malformed, OutOfRange
 from agent.limits import (
     AHEAD_MS_MAX,
+    GROUP_BYTES_MAX,
+    GROUPINGS_MAX,
     KEY_BYTES_MAX,
     MEMBER_BYTES_MAX,
     SCORE_MAX,
@@ -69,6 +71,12 @@ Name = Annotated[
 KeyText = Annotated[
     str, msgspec.Meta(extra_json_schema={"minLength": 1, "maxLength": KEY_BYTES_MAX})
 ]
+GroupValue = Annotated[
+    str, msgspec.Meta(extra_json_schema={"minLength": 1, "maxLength": GROUP_BYTES_MAX})
+]
+EntryGroups = Annotated[
+    dict[str, GroupValue | None], msgspec.Meta(extra_json_schema={"maxProperties": GROUPINGS_MAX})
+]
 Amount = Annotated[
     int | float, msgspec.Meta(extra_json_schema={"minimum": -SCORE_MAX, "maximum": SCORE_MAX})
 ]
@@ -93,6 +101,9 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     `at` is the event time as RFC 3339 or Unix milliseconds and defaults to the agent's clock. `key`
     is an idempotency key. `data` is up to 1 KiB of JSON that is returned with the score. Integers
     may be written as `236.0`.
+
+    `groups` names the member's group, or its tier, in any of the board's groupings. An omitted
+    grouping keeps its group, and null leaves it.
     """
 
     member: Name
@@ -103,6 +114,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     at: Time | None = None
     key: KeyText | None = None
     data: Data = None
+    groups: EntryGroups | None = None
 
 
 class BoardEntry(Entry, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, gc=False):

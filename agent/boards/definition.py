@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgpack
 import msgspec
 
+from agent.boards.bands import Bands, checked_bands
+from agent.boards.groupings import Grouping, Groupings, checked_groupings
 from agent.boards.rules.base import NOT_NEGATIVE, ScoringRule, Settings
 from agent.boards.rules.registry import RULES
 from agent.boards.score_format import (
@@ -97,6 +99,8 @@ class Definition(
     - `decimals`: the number of decimal places in entries and scores, which remain exact.
     - `columns`: up to four ranking criteria, most significant first, instead of a single score.
     - `best_of`: on a `sum` or `mean` board that keeps results, count only each member's best N.
+    - `bands`: named ranges of ranks, such as reward tiers.
+    - `groups`: up to four groupings, such as by country or league, with ranks within each group.
     """
 
     rule: Rule
@@ -122,6 +126,8 @@ class Definition(
         | None
     ) = None
     best_of: Annotated[Whole, msgspec.Meta(ge=1, le=BEST_OF_MAX)] | None = None
+    bands: Bands | None = None
+    groups: Groupings | None = None
 
     @property
     def rule_type(self) -> type[ScoringRule]:
@@ -278,7 +284,21 @@ def check(definition: Definition) -> Definition:
         decimals=int(definition.decimals or 0) or None,
         columns=columns,
         best_of=int(definition.best_of or 0) or None,
+        bands=checked_bands(definition.bands),
+        groups=_checked_groups(definition),
     )
+
+
+def _checked_groups(definition: Definition) -> tuple[Grouping, ...] | None:
+    if definition.groups and definition.rule_type.sketched:
+        raise Malformed(f"groups: rule {definition.rule!r} does not support groups")
+    for spec in definition.windows if definition.groups else ():
+        if spec.slides:
+            raise Malformed(
+                f"groups: the sliding window {spec.name!r} does not support groups",
+                hint="use day, week, month, year or a season",
+            )
+    return checked_groupings(definition.groups)
 
 
 def _checked_columns(definition: Definition) -> tuple[Column, ...] | None:
@@ -411,6 +431,15 @@ def changeable(old: Definition, new: Definition, board: str) -> None:
         for field, value in parts.get(series.name, {}).items():
             if value != series.fixed_options()[field]:
                 raise _depends(f"windows[{index}].{field}", board, value)
+    sizes = {grouping.name: grouping.size for grouping in old.groups or ()}
+    for index, grouping in enumerate(new.groups or ()):
+        if (sizes.get(grouping.name, grouping.size) is None) != (grouping.size is None):
+            raise Conflict(
+                "board_conflict",
+                f"groups[{index}].size: cannot be added or removed; the groups of"
+                f" {grouping.name!r} on board {board!r} depend on it",
+                hint="add a grouping with another name",
+            )
 
 
 def _depends(field: str, board: str, before: object) -> Conflict:
@@ -478,7 +507,7 @@ def to_body(
             return body.pack({"seen": dict(known), **content}, "definition", BODY_BYTES_MAX)
         except TooLarge as error:
             if not known:
-                hint = "use fewer windows or shorter season names"
+                hint = "use fewer windows, groupings or bands, or shorter names"
                 raise TooLarge(error.detail, hint=hint) from None
             del known[0]
 

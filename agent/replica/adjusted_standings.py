@@ -22,7 +22,7 @@ def adjusted_standings(batch: WriteBatch, outcome: Outcome) -> dict[Row, Standin
         rule = placed.board.scoring
         if not isinstance(rule, Register):  # the marker outlives a reset to another rule
             continue
-        rows = {row[1]: row for row in outcome.rows if row[0] == space}
+        rows = {row[1]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}
         slots, loaded = (OVERLAY_SLOT, rule.register.to_bytes()), batch.loaded.cells
         keys = ((space, member, slot) for member in rows for slot in slots)
         if missing := {key for key in keys if key not in loaded}:

@@ -67,6 +67,8 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.BEST_OF, definition.best_of),
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
+        (features.GROUPS, definition.groups),
+        (features.REWARDS, definition.bands or any(each.bands for each in definition.groups or ())),
     ):
         if is_used:
             state.ring.require(feature)

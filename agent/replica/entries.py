@@ -9,8 +9,6 @@ from agent.boards.rules.base import (
     Effect,
     Group,
     ReadSet,
-    count_each,
-    count_group,
     errors_of,
     refusal,
 )
@@ -19,6 +17,7 @@ from agent.crdt.cell import Key
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
 from agent.replica.apply import read_set
+from agent.replica.grouping import count_entries, entry_reads
 from agent.replica.operation import Answer, Operation, Written
 from agent.replica.state import State, WorkingSet
 from agent.replica.write_batch import WriteBatch
@@ -47,7 +46,7 @@ class Write(Operation):
         for group in self.groups:
             board = batch.state.catalog.find(group.board)
             if board is not None and board.definition is not None:
-                sets.append(board.scoring.reads(board, group.entries, writer))
+                sets.append(entry_reads(board, group.entries, writer))
         reads = sets.pop() if sets else ReadSet()
         for other in sets:
             reads.add(other)
@@ -59,13 +58,14 @@ class Write(Operation):
 
     def count(self, batch: WriteBatch) -> list[Effect]:
         """Count the entries by their boards' rules, or refuse them; the batch does not change."""
-        count = count_each if self.partial else count_group
         hlc = batch.state.hlc
         effects = []
         writer = batch.writer()
         for group in self.groups:
             board = batch.state.catalog.board(group.board)
-            effect = count(board.scoring, board, group, batch, writer, hlc)
+            effect = count_entries(board, group, batch, writer, hlc)
+            if effect.refused and not self.partial:
+                raise refusal(effect.refused)
             hlc = effect.hlc
             effects.append(effect)
             writer = replace(writer, records_left=writer.records_left - len(effect.records))
@@ -179,8 +179,7 @@ class CoalescedWrites(Write):
             board = batch.state.catalog.board(group.board)
         except Refused as error:
             return [copy_of(error) for _ in group.entries]
-        rule = board.scoring
-        effect = count_each(rule, board, group, batch, batch.writer(), batch.state.hlc)
+        effect = count_entries(board, group, batch, batch.writer(), batch.state.hlc)
         take_effect(batch, effect)
         notes = effect.notes
         answers: list[Answer] = [

@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import Group, Note, ReadSet, Standing, count_each, errors_of
+from agent.boards.rules.base import Group, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
 from agent.crdt import body, hybrid_clock
 from agent.crdt.adjustment import (
@@ -34,6 +34,7 @@ from agent.replica.corrections import (
 )
 from agent.replica.entries import Write, take_effect
 from agent.replica.features import IMPORTED_DATA
+from agent.replica.grouping import GroupWriter, count_entries
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
@@ -61,7 +62,8 @@ class _Import(Operation):
 class ImportScores(_Import):
     """Replace the imported score of members in one window.
 
-    replace: correct the members whose entries or correction would give them another score.
+    replace: correct the members whose entries or correction would give them another score, and
+        override the groups that entries have named.
     by: the name of the token, for those corrections.
     """
 
@@ -74,16 +76,18 @@ class ImportScores(_Import):
         return board, open_route(batch, board, self.window, batch.now_ms).space
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """Each member's adjustment, and its total or register."""
+        """Each member's adjustment, its total or register, and its groups."""
         try:
             board, space = self._target(batch)
         except Refused:  # `apply` reports it
             return ReadSet()
         owners = {(space, entry.member.encode(errors="replace")) for entry in self.group.entries}
-        if (register := board.scoring.register) is None:
-            return ReadSet({(*owner, ADJUSTMENT_SLOT) for owner in owners}, owners)
-        slots = (OVERLAY_SLOT, register.to_bytes())
-        return ReadSet({(*owner, slot) for owner in owners for slot in slots})
+        assert board.definition is not None
+        register = board.scoring.register
+        slots = [ADJUSTMENT_SLOT] if register is None else [OVERLAY_SLOT, register.to_bytes()]
+        slots += [grouping.slot for grouping in board.definition.groups or ()]
+        cells = {(*owner, slot) for owner in owners for slot in slots}
+        return ReadSet(cells, owners if register is None else set())
 
     def apply(self, batch: WriteBatch) -> Imported:
         """Import every valid row."""
@@ -91,11 +95,24 @@ class ImportScores(_Import):
         if not self.dry_run:
             mark_board(batch, board, removal=False)
         summary, join = Imported(), Join(batch)
+        assigner = GroupWriter(board, batch, batch.writer())
         for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
+            unchanged = summary.unchanged
             try:
+                named = assigner.checked(entry.groups) if entry.groups else ()
                 self._import(join, board, space, (index, entry), summary)
             except Refused as error:
                 summary.refused += errors_of([(index, error)])
+                continue
+            moved = [
+                assigner.assign(space, entry.member.encode(), each, None, imports=not self.replace)
+                for each in named
+            ]
+            if any(moved) and summary.unchanged > unchanged:
+                summary.unchanged -= 1
+                summary.imported += 1
+        if not self.dry_run:
+            batch.write_all(assigner.values)
         return summary
 
     def _import(
@@ -191,7 +208,7 @@ class ImportResults(_Import):
         """Count each valid result in those of its windows that are open."""
         group, writer = self.group, batch.writer()
         board = results_board(batch.state, group.board)
-        effect = count_each(board.scoring, board, group, batch, writer, batch.state.hlc)
+        effect = count_entries(board, group, batch, writer, batch.state.hlc)
         if not self.dry_run:
             take_effect(batch, effect)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()

@@ -18,6 +18,7 @@ from agent.boards.final_rows import CHUNK_ROWS, without_names
 from agent.boards.possible import ASIDE
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import is_row
+from agent.crdt.group import DIVISIONS_MEMBER, GROUP_KINDS
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE, is_own
@@ -122,10 +123,12 @@ class Purge:
         if self._everywhere:
             return space != ERASED_SPACE
         first = snapshot.stored_after(space, _START, None, 1)
+        if first and first[0].row.slot[0] == Kind.DIVISION:
+            first = snapshot.stored_after(space, (DIVISIONS_MEMBER, b"\xff"), None, 1)
         if not first or is_own(space):
             return False
-        row = first[0].row
-        return row.member == SKETCH_MEMBER or row.slot[0] in (Kind.FLAG, ASIDE)
+        row = first[0].row  # a group without a score does not reveal the rule
+        return row.member == SKETCH_MEMBER or row.slot[0] in (Kind.FLAG, ASIDE, *GROUP_KINDS)
 
     def _read_final(self, snapshot: SqliteSnapshot) -> PurgeStep:
         """The next chunk of a final. A rewritten one comes again at the end."""

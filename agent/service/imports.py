@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from agent.entry import Data, Entry, KeyText, Name, Score, Time
+from agent.entry import Data, Entry, EntryGroups, KeyText, Name, Score, Time
 from agent.limits import BATCH_ENTRIES_MAX
 from agent.region.consistency import AsOf
 from agent.region.importing import ImportRows, import_rows
@@ -22,13 +22,15 @@ _Rows = msgspec.Meta(min_length=1, max_length=BATCH_ENTRIES_MAX)
 class ImportedScore(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A member's current score. `at` is when it was reached; an undated score counts as oldest.
 
-    `best` and `latest` boards store `data` with the score.
+    `best` and `latest` boards store `data` with the score. `groups` is as in an entry, but a group
+    that an entry has named takes precedence.
     """
 
     member: Name
     score: Score
     at: Time | None = None
     data: Data = None
+    groups: EntryGroups | None = None
 
 
 class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -39,6 +41,7 @@ class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     at: Time
     key: KeyText | None = None
     data: Data = None
+    groups: EntryGroups | None = None
 
 
 class ScoreImport(msgspec.Struct, forbid_unknown_fields=True):
@@ -106,7 +109,7 @@ async def import_scores(context: Context, request: ImportScoreBatch) -> ImportSu
     board = adjustable_board(context.services.queue.state, request.board)
     window = board.resolve(request.window, context.services.board_now_ms())
     entries = [
-        Entry(row.member, score=row.score, at=row.at, data=row.data)
+        Entry(row.member, score=row.score, at=row.at, data=row.data, groups=row.groups)
         for row in request.batch.entries
     ]
     return await _import(context, request, window.id, entries, replace=request.replace)
@@ -127,7 +130,7 @@ async def import_results(context: Context, request: ImportResultBatch) -> Import
     """
     board = results_board(context.services.queue.state, request.board)
     entries = [
-        Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data)
+        Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data, groups=row.groups)
         for row in request.batch.entries
     ]
     if board.scoring.name in ("sum", "mean"):

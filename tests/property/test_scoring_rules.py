@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition, ScoreRange, to_body
-from agent.boards.rules.base import Effect, Group, ReadSet, Writer, count_group
+from agent.boards.rules.base import Effect, Group, ReadSet, Writer, count_each, refusal
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
@@ -116,7 +116,9 @@ class Cells:
         assert board.definition is not None
         rule = board.definition.scoring
         self.loaded = rule.reads(board, entries, writer)
-        effect = count_group(rule, board, group, self, writer, self.hlc)
+        effect = count_each(rule, board, group, self, writer, self.hlc)
+        if effect.refused:
+            raise refusal(effect.refused)
         self.values |= effect.records | effect.values
         self.totals |= effect.totals
         for key, counter in CounterChanges(effect.counters).cells():

@@ -531,23 +531,6 @@ def strongest(
     return list(pool.items())
 
 
-def count_group(
-    rule: ScoringRule, board: CountedBoard, group: Group, cells: Cells, writer: Writer, hlc: int
-) -> Effect:
-    """Count a group of entries, all of it or nothing.
-
-    Args:
-        hlc: the hybrid clock.
-
-    Raises:
-        Refused: one or more entries were refused; all of them (up to a bound) are named by index.
-    """
-    effect = count_each(rule, board, group, cells, writer, hlc)
-    if effect.refused:
-        raise refusal(effect.refused)
-    return effect
-
-
 def count_each(
     rule: ScoringRule, board: CountedBoard, group: Group, cells: Cells, writer: Writer, hlc: int
 ) -> Effect:

@@ -7,8 +7,10 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.bands import Band
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
+from agent.boards.groupings import Grouping
 from agent.boards.score_format import Column
 from agent.boards.windows.series import Weekday
 from agent.boards.windows.spec import WindowSpec, duration_text, series_of
@@ -53,6 +55,8 @@ class FullDefinition(msgspec.Struct):
     decimals: int | UnsetType = UNSET
     columns: list[Column] | UnsetType = UNSET
     best_of: int | UnsetType = UNSET
+    bands: list[Band] | UnsetType = UNSET
+    groups: list[Grouping] | UnsetType = UNSET
 
 
 class EffectiveRange(msgspec.Struct):
@@ -170,6 +174,8 @@ def full(definition: Definition) -> FullDefinition:
         decimals=definition.decimals or UNSET,
         columns=definition.columns or UNSET,
         best_of=definition.best_of or UNSET,
+        bands=definition.bands or UNSET,
+        groups=definition.groups or UNSET,
     )
 
 

@@ -1,0 +1,84 @@
+"""Groups: which group of a grouping a member belongs to in one window.
+
+The cells are stored beside the member's score, so closing, expiry, erasure and shard splits treat
+them like the score.
+
+    member    slot                               value
+    member    Q grouping                         (hybrid time, 0, group); the latest wins
+    member    U grouping                         (minus the time in ms, 0, division); the first wins
+    NUL       Y incarnation grouping NUL tier    (number of the open division, seats taken, b"")
+
+An empty group means that the member has left. An imported group has the earliest possible time,
+and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
+
+Only its own incarnation fills a division, whose name contains that incarnation. Divisions
+therefore never exceed their size, without any coordination. The encodings are frozen.
+"""
+
+from __future__ import annotations
+
+import re
+
+from agent.crdt import hybrid_clock
+from agent.crdt.cell import Value
+from agent.crdt.sketch import SKETCH_MEMBER
+from agent.crdt.slot import Kind, slot_of_replica
+from agent.limits import TIME_MS_MIN
+
+GROUP_KINDS = frozenset({Kind.GROUP, Kind.SEAT})
+"""The kinds of a member's cells whose body is its group."""
+DIVISIONS_MEMBER = SKETCH_MEMBER
+"""The pseudo-member of the open divisions, which is not a valid member name."""
+
+_IMPORTED = hybrid_clock.of_ms(TIME_MS_MIN)
+_DIVISION = re.compile(r".+/[0-9a-f]{1,16}-[1-9][0-9]*", re.DOTALL)
+
+
+def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -> Value | None:
+    """The value after an entry named a group; None if `current` wins.
+
+    A repeated group is written too: its time must beat a concurrent or delayed entry that names
+    another one. An entry without a time of its own follows the value that it has seen.
+    """
+    if at_ms is not None:
+        value = (at_ms << hybrid_clock.COUNTER_BITS, 0, group)
+        return value if current is None or value > current else None
+    time = (now_ms << hybrid_clock.COUNTER_BITS) + 1
+    if current is None or current[0] < time:
+        return time, 0, group
+    return min(current[0] + 1, hybrid_clock.LATEST), 0, group
+
+
+def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:
+    """The value after an import named a group; None if an entry has named one."""
+    if current is None:
+        return _IMPORTED, now_ms, group
+    return (_IMPORTED, max(now_ms, current[1] + 1), group) if current[0] == _IMPORTED else None
+
+
+def seat(division: bytes, now_ms: int) -> Value:
+    """The value of a new seat."""
+    return -now_ms, 0, division
+
+
+def open_division_slot(inc: int, grouping: str, tier: bytes) -> bytes:
+    """The slot of the division that an incarnation is filling."""
+    return slot_of_replica(Kind.DIVISION, inc, grouping.encode() + b"\0" + tier)
+
+
+def with_seat_taken(current: Value | None, size: int) -> Value:
+    """The open division after one more seat was taken; a full one is followed by the next."""
+    if current is None:
+        return 1, 1, b""
+    number, taken, _ = current
+    return (number, taken + 1, b"") if taken < size else (number + 1, 1, b"")
+
+
+def division_name(tier: bytes, inc: int, number: int) -> bytes:
+    """The group of a division's members, such as `bronze/5a3c9e0011f2a7b-17`."""
+    return b"%s/%x-%d" % (tier, inc, number)
+
+
+def is_division(group: str) -> bool:
+    """Whether a group has the form of a division's name."""
+    return _DIVISION.fullmatch(group) is not None

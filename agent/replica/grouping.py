@@ -1,0 +1,153 @@
+"""Counts entries together with the groups that they name, and seats members in divisions.
+
+Groups are validated before the board's rule runs, so a rejected entry changes nothing. The rule
+itself knows nothing about them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+from agent.boards.catalog import Board
+from agent.boards.groupings import Grouping, find_grouping, value_bytes
+from agent.boards.rules.base import Cells, Effect, Group, ReadSet, Writer, count_each
+from agent.crdt import group as groups
+from agent.crdt.cell import Key, Value
+from agent.entry import Entry, given_time, load_time_ms
+from agent.errors import Malformed, Refused, drop_frames
+
+_groups_of = attrgetter("groups")
+
+
+class Named(NamedTuple):
+    """A validated group of an entry. `value` is a tier if the grouping has divisions."""
+
+    grouping: Grouping
+    slot: bytes
+    value: bytes
+
+
+class GroupWriter:
+    """Validates the groups of one board's entries, and collects the changed cells in `values`."""
+
+    def __init__(self, board: Board, cells: Cells, writer: Writer) -> None:
+        assert board.definition is not None
+        self._groupings = board.definition.groups
+        self._cells = cells
+        self._writer = writer
+        self._checked: dict[tuple[str, str | None], Named] = {}
+        self.values: dict[Key, Value] = {}
+
+    def checked(self, given: Mapping[str, str | None]) -> list[Named]:
+        """Validate the `groups` of an entry; raises Malformed."""
+        return [self._checked.get(item) or self._check(*item) for item in given.items()]
+
+    def _check(self, name: str, text: str | None) -> Named:
+        grouping, field = find_grouping(self._groupings, name, "groups"), f"groups.{name}"
+        if text is None and grouping.size is not None:
+            raise Malformed("expected a tier; a member cannot leave its division", field=field)
+        value = b"" if text is None else value_bytes(text, field)
+        named = self._checked[name, text] = Named(grouping, grouping.slot, value)
+        return named
+
+    def assign(
+        self, space: bytes, member: bytes, named: Named, at_ms: int | None, *, imports: bool = False
+    ) -> bool:
+        """Put a member into a group of one window; returns whether its group changed.
+
+        Args:
+            at_ms: the entry's own time, if it has one.
+            imports: the group comes with an imported score, so entries override it.
+        """
+        grouping, slot, group = named
+        key, now_ms = (space, member, slot), self._writer.now_ms
+        current = self.values.get(key) or self._cells.value(key)
+        if grouping.size is not None:
+            if current is not None:
+                return False
+            value: Value | None = groups.seat(self._take_seat(space, grouping, group), now_ms)
+        elif imports:
+            value = groups.imported(current, group, now_ms)
+        else:
+            value = groups.named(current, group, at_ms, now_ms)
+        if value is None:
+            return False
+        self.values[key] = value
+        return value[2] != (b"" if current is None else current[2])
+
+    def _take_seat(self, space: bytes, grouping: Grouping, tier: bytes) -> bytes:
+        """Take the next seat of a tier; returns its division."""
+        assert grouping.size is not None
+        inc = self._writer.inc
+        key = (space, groups.DIVISIONS_MEMBER, groups.open_division_slot(inc, grouping.name, tier))
+        current = self.values.get(key) or self._cells.value(key)
+        value = self.values[key] = groups.with_seat_taken(current, grouping.size)
+        return groups.division_name(tier, inc, value[0])
+
+
+def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadSet:
+    """What `count_entries` will read, except for open divisions."""
+    reads = board.scoring.reads(board, entries, writer)
+    assert board.definition is not None
+    if board.definition.groups:
+        slots = {grouping.name: grouping.slot for grouping in board.definition.groups}
+        for entry, member, routes in writer.routed(board, filter(_groups_of, entries)):
+            for name in entry.groups or ():
+                if slot := slots.get(name):
+                    for route in routes.open:
+                        reads.cells.add((route.space, member, slot))
+    return reads
+
+
+def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc: int) -> Effect:
+    """Count entries by the board's rule, and assign their groups; see `Effect.refused`."""
+    if not any(map(_groups_of, batch.entries)):
+        return count_each(board.scoring, board, batch, cells, writer, hlc)
+    assigner = GroupWriter(board, cells, writer)
+    named: list[Sequence[Named]] = []
+    invalid: dict[int, Refused] = {}
+    for place, entry in enumerate(batch.entries):
+        try:
+            named.append(assigner.checked(entry.groups) if entry.groups else ())
+        except Refused as error:
+            drop_frames(error)
+            invalid[place] = error
+            named.append(())
+    effect = _count_valid(board, batch, invalid, cells, writer, hlc)
+    refused = {index for index, _ in effect.refused}
+    routing, now_ms = writer.routing(board), writer.now_ms
+    for index, entry, its_groups in zip(batch.indexes, batch.entries, named, strict=True):
+        if its_groups and index not in refused:
+            at_ms = None if given_time(entry) is None else load_time_ms(entry, now_ms)
+            member = entry.member.encode()
+            for route in routing.at(now_ms if at_ms is None else at_ms).open:
+                for each in its_groups:
+                    assigner.assign(route.space, member, each, at_ms)
+    effect.values.update(assigner.values)
+    return effect
+
+
+def _count_valid(
+    board: Board,
+    batch: Group,
+    invalid: Mapping[int, Refused],
+    cells: Cells,
+    writer: Writer,
+    hlc: int,
+) -> Effect:
+    """Count a batch as if the rule had rejected the entries at the `invalid` places."""
+    if not invalid:
+        return count_each(board.scoring, board, batch, cells, writer, hlc)
+    places = [place for place in range(len(batch.entries)) if place not in invalid]
+    valid = Group(
+        batch.board, [batch.entries[at] for at in places], [batch.indexes[at] for at in places]
+    )
+    effect = count_each(board.scoring, board, valid, cells, writer, hlc)
+    scores = dict(zip(places, effect.scores, strict=True))
+    effect.scores = [scores.get(place, {}) for place in range(len(batch.entries))]
+    effect.notes = {places[at]: note for at, note in effect.notes.items()}
+    effect.refused += [(batch.indexes[place], error) for place, error in invalid.items()]
+    effect.refused.sort(key=lambda refused: refused[0])
+    return effect
