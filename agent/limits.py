@@ -41,6 +41,7 @@ DATA_TOTAL_BYTES_MAX = 2 * 2**20  # as it is sent, of one request: a MiB of list
 KEY_BYTES_MAX = 128  # an idempotency key
 GROUP_BYTES_MAX = 64  # a group's value, or a tier
 BODY_BYTES_MAX = 1024  # of any cell: it travels with every version of the cell
+RECEIVED_BODY_BYTES_MAX = 2048  # a profile, the only larger body, has `data` and a name
 WINDOW_BYTES_MAX = 80
 SPACE_BYTES_MAX = 512  # a space of this version is at most 158 bytes; newer ones may be longer
 SLOT_BYTES_MAX = 512

@@ -187,6 +187,7 @@ ACTOR_CODES = (
     "not_replicated",
     *CLOSED_CODES,
 )
+PROFILE_CODES = ("member_erased", "out_of_range", "feature_unsupported", *CLOSED_CODES)
 BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
 FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
 DEFINITION_CODES = (

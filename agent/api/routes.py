@@ -44,6 +44,7 @@ from agent.api.queries import (
     PARTIAL,
     PREVIEW,
     PREVIOUS,
+    PROFILE_CODES,
     RANK,
     RANK_CODES,
     RANK_WINDOW,
@@ -87,6 +88,7 @@ from agent.service import (
     explain,
     imports,
     outliers,
+    profiles,
     ranks,
     results,
     score_rank,
@@ -430,6 +432,38 @@ ROUTES: tuple[Route, ...] = (
         adapter=with_data,
         query=(DRY_RUN,),
         codes=("unknown_board", *CLOSED_CODES),
+    ),
+    # Profiles
+    Route(
+        "PUT",
+        "/v1/profiles/{member}",
+        profiles.set_profile,
+        body="content",
+        adapter=with_data,
+        codes=PROFILE_CODES,
+    ),
+    Route(
+        "GET",
+        "/v1/profiles/{member}",
+        profiles.show_profile,
+        query=(AFTER, MAX_LAG),
+        codes=("unknown_profile", "member_erased", "too_stale", "busy"),
+    ),
+    Route(
+        "DELETE", "/v1/profiles/{member}", profiles.delete_profile, query=(AT,), codes=PROFILE_CODES
+    ),
+    Route(
+        "POST",
+        "/v1/profiles",
+        profiles.set_profile_batch,
+        body="batch",
+        body_bytes_max=BATCH_BYTES_MAX,
+        adapter=with_data,
+        query=(PARTIAL,),
+        codes=PROFILE_CODES,
+    ),
+    Route(
+        "GET", "/v1/profiles", profiles.list_profiles, query=(NAME_CURSOR, LIMIT), codes=("busy",)
     ),
     # Outliers, bans and erasures
     Route(

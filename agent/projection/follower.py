@@ -48,6 +48,7 @@ class Follower:
         self._policy_changes = PolicyChanges(parts, windows)
         self._computed_windows = ComputedWindows(parts, windows)
         self.windows = windows
+        self.profiles = self._policy_changes.profiles
         self.backfill = Backfill(parts, windows, self._computed_windows, self._stored)
         # Complete windows include this version vector, and this agent's log up to `_head_lsn`.
         # Windows that were taken over include the watermark's vector, and the log above
@@ -300,4 +301,6 @@ async def _follower(
     for change in windows.adopt(metas, watermark.tenure, watermark.as_of):
         if change:
             await parts.writer.write(change)
-    return Follower(parts, windows)
+    follower = Follower(parts, windows)
+    await follower.profiles.adopt()
+    return follower

@@ -37,6 +37,7 @@ from agent.projection.memory import EVERYTHING, Memory
 from agent.projection.missing_keys import with_members
 from agent.projection.pace import Pace
 from agent.projection.parts import Parts
+from agent.projection.profiles import PROFILES
 from agent.projection.rebuild_requests import RebuildRequests, progress_of
 from agent.projection.server_clock import ServerClock
 from agent.projection.status import Counts, Phase, Status
@@ -281,6 +282,11 @@ class Projector:
         """The windows in Redis, for reading; None while this agent does not project."""
         return self._follower.windows if self._follower is not None and self.follows else None
 
+    @property
+    def has_profiles(self) -> bool:
+        """Whether this agent projects any profiles."""
+        return self._follower is not None and self._follower.profiles.is_used
+
     def followed_windows(self, board: str) -> list[BoardWindow]:
         """The windows of a board that follow the log; none while this agent does not project."""
         if self._follower is None:
@@ -293,6 +299,8 @@ class Projector:
         if self._phase != Phase.FOLLOWING or self._follower is None:
             return None
         names = {*boards} or {name for name, _ in self._follower.windows.ids()}
+        if not boards and self.has_profiles:
+            names.add(PROFILES)
         self.rebuild_requests.add_boards(names)
         return self.rebuild_requests.rebuilds.add(names)
 
@@ -415,6 +423,7 @@ class Projector:
             if self._pace.due():
                 await self._look_at_server()
                 await follower.refill_lost()
+                await follower.profiles.refill_lost()
                 await check_clamping(self._parts, follower.windows)
                 await follower.windows.column_ranges.check(
                     self._writer.client, follower.windows.find
@@ -423,6 +432,7 @@ class Projector:
             busy = await follower.backfill.fill() or busy
             if self._phase == Phase.REBUILDING and not self._writer.holding:
                 self._enter(Phase.FOLLOWING)
+            busy = await follower.profiles.fill() or busy
             busy = await follower.backfill.sweep() or busy
             if not (busy or follower.has_backlog):
                 await self._pace.pause()

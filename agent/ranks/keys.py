@@ -74,6 +74,7 @@ class Keys:
 
     def __init__(self, shard: int = 0) -> None:
         tag = f"{{{TAGS[shard]}}}"
+        self.shard = shard
         self._prefix = f"lb:{tag}:"
         self._agents = f"tr:{tag}:agent:"
         self._indexes = f"tr:{tag}:board:"

@@ -91,6 +91,14 @@ class Change:
             self._sets.add(key.removesuffix(META_SUFFIX))
         self._step("HSET", (key,), *chain.from_iterable(fields.items()))
 
+    def set_fields(self, key: str, fields: Mapping[bytes, bytes]) -> None:
+        """Set fields of a hash that is no meta; at most STEP_ARGUMENTS_MAX / 2."""
+        self._step("HSET", (key,), *chain.from_iterable(fields.items()))
+
+    def delete_fields(self, key: str, fields: Sequence[bytes]) -> None:
+        """Delete fields of a hash; at most STEP_ARGUMENTS_MAX."""
+        self._step("HDEL", (key,), *fields)
+
     def unlink(self, key: Argument) -> None:
         """Delete a key; its memory is freed in the background."""
         self._step("UNLINK", (key,))

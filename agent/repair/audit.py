@@ -2,7 +2,7 @@
 
     cells   every cell with its fingerprint, and with every active peer, page by page
     sums    of runs and totals, recomputed from the cells
-    ranks   SQLite with Redis, board by board
+    ranks   SQLite with Redis, board by board, and then the profiles
 
 Without `repair` it changes nothing. With it each difference is repaired where it is found and then
 compared again, so what is reported as mended is known to be right.
@@ -27,14 +27,17 @@ from agent.entry import Numbers, Whole
 from agent.errors import ExchangeRefused, TallyringError, Unavailable, words_of
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.projection.profiles import PROFILES
 from agent.projection.projector import Projector
 from agent.ranks.client import RankClient
 from agent.repair.cell_repair import cell_name
 from agent.repair.cell_scrubber import CellScrubber, Walk
 from agent.repair.page_compare import Findings, Pair
+from agent.repair.profile_compare import ProfileComparer
 from agent.repair.recount import Recount
 from agent.repair.redis_compare import Comparison, Reason, WindowComparer
 from agent.replica.membership import Ring
+from agent.store.profiles import has_profiles
 
 CELLS_AGAIN_S = 10.0  # for repaired cells to be equal
 RANKS_AGAIN_S = 120.0  # for a repaired board to be refilled
@@ -332,23 +335,26 @@ class Auditor:
 
     async def _ranks(self) -> None:
         report = self.report
-        boards = [board for board in self._peers.state.catalog if report.includes(board.name)]
-        for number, board in enumerate(boards):
-            report.step = f"ranks of {board.name}"
-            report.progress = (2 + number / len(boards)) / 3
-            part = AuditPart(board.name)
+        boards: dict[str, Board | None] = {board.name: board for board in self._peers.state.catalog}
+        if await self._readers.read(has_profiles):
+            boards[PROFILES] = None
+        names = [*filter(report.includes, boards)]
+        for number, name in enumerate(names):
+            report.step = f"ranks of {name}"
+            report.progress = (2 + number / len(names)) / 3
+            part = AuditPart(name)
             report.boards.append(part)
             try:
-                await self._board(board, part)
+                await self._board(boards[name], part)
             except (RedisError, OSError) as error:
                 part.reason = Reason.UNREACHABLE
                 part.skipped = f"Redis is unreachable: {words_of(error)}"
 
-    async def _board(self, board: Board, part: AuditPart) -> None:
-        """Compare all windows of a board; a repair refills all of them."""
-        windows = self._projector.followed_windows(board.name)
+    async def _board(self, board: Board | None, part: AuditPart) -> None:
+        """Compare all windows of a board, or (None) the profiles; a repair refills all of them."""
+        windows: Sequence[BoardWindow | None] = self._projector.followed_windows(part.name)
         if not windows:  # comparing the default one says why
-            windows = [board.place(board.resolve(None, self._now_ms()))]
+            windows = [None if board is None else board.place(board.resolve(None, self._now_ms()))]
         results = [await self._compare(placed) for placed in windows]
         part.compared = sum(result.members for result in results)
         part.differences = sum(result.count for result in results)
@@ -364,7 +370,7 @@ class Auditor:
         repaired = (
             self.report.options.repair
             and part.differences > 0
-            and self._projector.rebuild([board.name]) is not None
+            and self._projector.rebuild([part.name]) is not None
         )
         for placed, result in zip(windows, results, strict=True):
             if result.count:
@@ -372,7 +378,7 @@ class Auditor:
                 self._report_ranks(placed, result, left)
 
     def _report_ranks(
-        self, placed: BoardWindow, result: Comparison, left: set[bytes] | None
+        self, placed: BoardWindow | None, result: Comparison, left: set[bytes] | None
     ) -> None:
         """Report the differences of a window. `left`: those after a repair; None: not known."""
         report = self.report
@@ -380,9 +386,11 @@ class Auditor:
             report.add(
                 AuditDifference(
                     kind=DifferenceKind.RANK,
-                    board=placed.board.name,
+                    board=PROFILES if placed is None else placed.board.name,
                     member=each.member.decode(errors="backslashreplace"),
-                    slot="" if placed.counted.series.endless else placed.window.id,
+                    slot=""
+                    if placed is None or placed.counted.series.endless
+                    else placed.window.id,
                     other="redis",
                     here=each.in_sqlite,
                     there=each.in_redis,
@@ -394,17 +402,22 @@ class Auditor:
         report.found += unlisted
         report.mended += unlisted if left is not None and not left else 0
 
-    async def _compare(self, placed: BoardWindow) -> Comparison:
+    async def _compare(self, placed: BoardWindow | None) -> Comparison:
         """Compare a window; one that is being filled gets some time for that."""
         ends = asyncio.get_running_loop().time() + FILLING_S
         while True:
-            comparer = WindowComparer(self._readers, self._client, placed, self._peers.state.log)
+            log = self._peers.state.log
+            comparer = (
+                ProfileComparer(self._readers, self._client, log)
+                if placed is None
+                else WindowComparer(self._readers, self._client, placed, log)
+            )
             result = await comparer.compare_all()
             if result.reason != Reason.FILLING or asyncio.get_running_loop().time() > ends:
                 return result
             await asyncio.sleep(POLL_S)
 
-    async def _left_after_repair(self, placed: BoardWindow) -> set[bytes] | None:
+    async def _left_after_repair(self, placed: BoardWindow | None) -> set[bytes] | None:
         """The members that differ after a window was refilled; None where that is not known."""
         ends = asyncio.get_running_loop().time() + RANKS_AGAIN_S
         while True:

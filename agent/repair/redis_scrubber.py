@@ -28,9 +28,11 @@ from redis.exceptions import RedisError
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.erasures import REDACTED, Erasures
 from agent.errors import StoreError
+from agent.projection.profiles import PROFILES_ID
 from agent.projection.projector import Projector
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
+from agent.repair.profile_compare import ProfileComparer
 from agent.repair.redis_compare import Comparison, Difference, WindowComparer, compare_keys
 from agent.store.readers import Readers
 
@@ -180,7 +182,8 @@ class RedisScrubber:
 
     def _windows(self) -> list[WindowId]:
         windows = self._projector.windows
-        return [] if windows is None else windows.ids()
+        profiles = [PROFILES_ID] if self._projector.has_profiles else []
+        return [] if windows is None else [*windows.ids(), *profiles]
 
     def _complete(self, id_: WindowId) -> MaterialisedWindow | None:
         """A window as it is now, if it is complete in Redis."""
@@ -188,9 +191,12 @@ class RedisScrubber:
         window = None if windows is None else windows.find(id_)
         return None if window is None or window.filling is not None else window
 
-    def _comparer(self, id_: WindowId) -> WindowComparer | None:
+    def _comparer(self, id_: WindowId) -> WindowComparer | ProfileComparer | None:
         """What compares a window's members; None where they can't be compared now."""
         window, watermark = self._complete(id_), self._projector.watermark
+        if id_ == PROFILES_ID and watermark is not None:
+            log = watermark.claim.log
+            return ProfileComparer(self._readers, self._client, log, rest_s=PAGE_REST_S)
         if window is None or window.placed.computed or watermark is None:
             return None
         log = watermark.claim.log
@@ -249,7 +255,9 @@ class RedisScrubber:
         self.counts.scans += 1
         self.report.scan_ended_ms = self._now_ms()
 
-    async def _repair(self, id_: WindowId, result: Comparison, comparer: WindowComparer) -> None:
+    async def _repair(
+        self, id_: WindowId, result: Comparison, comparer: WindowComparer | ProfileComparer
+    ) -> None:
         """Count and log a comparison, and have the projector write what differs."""
         self.counts.windows += 1
         self.counts.members += result.members

@@ -21,6 +21,7 @@ SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shar
 DEADLINES = "deadlines"  # `certify_after`, and frozen marks that are votes
 GROUPS = "groups"  # groupings and divisions
 REWARDS = "rewards"  # bands
+PROFILES = "profiles"  # the space `~profiles`: its erasure, its split and its larger bodies
 
 FEATURES = frozenset(
     {
@@ -38,5 +39,6 @@ FEATURES = frozenset(
         DEADLINES,
         GROUPS,
         REWARDS,
+        PROFILES,
     }
 )

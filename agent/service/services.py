@@ -13,6 +13,7 @@ from agent.finals.certifier import Certifier
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.region.counts import SAMPLES_MAX, Sample
+from agent.region.profiles import ProfileLookup
 from agent.region.region import Region
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
@@ -40,6 +41,7 @@ class Services(Region):
     collector: Collector
     certifier: Certifier
     redis_scrubber: RedisScrubber
+    profiles: ProfileLookup
     disk: DiskRoom = field(default_factory=DiskRoom)
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
     large_answers: asyncio.Semaphore = field(

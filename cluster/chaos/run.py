@@ -25,6 +25,7 @@ from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
+from cluster.chaos.profiles import Renames
 from cluster.chaos.ranks import RankServer
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
@@ -93,6 +94,7 @@ class Report:
     ledger: Ledger = field(default_factory=Ledger)
     at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
     histories: list[History] = field(default_factory=list)
+    renames: Renames = field(default_factory=Renames)
     contests: list[Contest] = field(default_factory=list)
     wrong_finals: list[str] = field(default_factory=list)
     struck: dict[Fault, int] = field(default_factory=dict)
@@ -182,6 +184,8 @@ async def run(
             await _revive(ring, report)
             await _judge(ring, report)
         await _judge_finals(contests, report)
+        if report.converged_s is not None:
+            report.problems += await report.renames.judge(report.ledger, ring.agents.values())
         false = await asyncio.to_thread(disks.false_claims, ring.agents.values())
         report.problems += [f"{len(false)} claimed writes are missing: {false[0]}"] if false else []
     report.seconds = time.monotonic() - began_s
@@ -236,6 +240,7 @@ async def _strike(
             group.create_task(read_on(report.ledger, agent.name, agent.url, options.seed, until))
         for operator in operators:
             group.create_task(operator.run(until))
+        group.create_task(report.renames.run(report.ledger, urls, options.seed, until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
@@ -423,6 +428,7 @@ def document(report: Report) -> dict[str, Any]:
         "impossible": judgement.other,
         "wrong_reads": ledger.wrong_reads,
         "histories": len(report.histories),
+        "profiles": len(report.renames.writes),
         "finals": {
             "contests": len(report.contests),
             "certified": sum(bool(contest.served) for contest in report.contests),

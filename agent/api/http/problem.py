@@ -29,6 +29,7 @@ _BY_STATUS = {
         "not_ranked",
         "unknown_agent",
         "unknown_result",
+        "unknown_profile",
         "not_erased",
         "not_certified",
         "unknown_generation",

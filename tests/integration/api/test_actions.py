@@ -157,6 +157,18 @@ async def use_actors_and_results(call):
     assert (await call("retire_board", board="runs")).retired
 
 
+async def use_profiles(call):
+    assert (await call("set_profile", member=FAR, content={"name": "Ann"})).changed
+    rows = [{"member": NEAR, "name": "Bob"}, {"member": FAR, "name": "Ann"}]
+    summary = await call("set_profile_batch", batch={"profiles": rows})
+    assert (summary.changed, summary.unchanged) == (1, 1)
+    assert (await call("show_profile", member=FAR, after=summary.position)).name == "Ann"
+    first = await call("list_profiles", limit=1)
+    rest = await call("list_profiles", cursor=first.next)
+    assert [row.member for row in first.profiles + rest.profiles] == sorted([FAR, NEAR])
+    assert (await call("delete_profile", member=FAR)).changed
+
+
 async def use_moderation(call):
     for suffix, where in (("", CUP), ("_everywhere", {})):
         ban = await call(f"put_ban{suffix}", **where, member=NEAR)
@@ -218,6 +230,7 @@ async def test_every_action_runs_on_two_shards_and_rejects_restricted_tokens(cal
     await use_boards(call)
     await use_scores(call)
     await use_actors_and_results(call)
+    await use_profiles(call)
     await use_moderation(call)
     await use_finals(call)
     await use_administration(call)
