@@ -35,6 +35,7 @@ from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
 from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import MergedRanks
+from agent.region.profiles import ProfileLookup
 from agent.region.shard_client import Shards
 from agent.region.shard_windows import windows_elsewhere
 from agent.repair.audit import Auditor
@@ -154,6 +155,7 @@ def assemble(
         collector=collector,
         certifier=certifier,
         redis_scrubber=redis_scrubber,
+        profiles=ProfileLookup(rank_store.reads, readers, shards),
         clock=manual_clock,
         shards=shards,
     )

@@ -30,7 +30,7 @@ from agent.boards.buckets import BucketMap, Buckets
 from agent.boards.possible import ASIDE, aside_in
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
-from agent.crdt.space import ERASED_SPACE, is_own
+from agent.crdt.space import ERASED_SPACE, PROFILES_SPACE, is_own
 from agent.entry import ERASED_ACTOR
 
 HASH_BYTES = 16
@@ -252,7 +252,7 @@ class Erasures:
         if aside is not None:
             return self.forbids(aside.row)
         kind = row.slot[:1]
-        if is_own(row.space):
+        if is_own(row.space) and row.space != PROFILES_SPACE:
             return row.slot[0] == Kind.FLAG and self.closed(row.member)
         if kind == b"C" and self.closed(row.slot[1:]):
             return True

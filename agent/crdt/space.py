@@ -113,6 +113,9 @@ BANS_SPACE = own_space("~bans")
 ERASED_SPACE = own_space("~erased")
 """Tombstones of erased names; a member is a keyed hash of one."""
 
+PROFILES_SPACE = own_space("~profiles")
+"""Profiles; a member is a board's member. Unlike the others, it is divided among the shards."""
+
 
 def is_own(space: bytes) -> bool:
     """Whether a space is one of the agents' own collections, not a board's."""

@@ -14,10 +14,10 @@ from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Row
-from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE
+from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, PROFILES_SPACE
 from agent.replica.state import State
 
-FOLLOWED = frozenset({BOARDS_SPACE, BANS_SPACE, MARKS_SPACE, ERASED_SPACE})
+FOLLOWED = frozenset({BOARDS_SPACE, BANS_SPACE, MARKS_SPACE, ERASED_SPACE, PROFILES_SPACE})
 
 
 @dataclass(frozen=True, slots=True)

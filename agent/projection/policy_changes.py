@@ -17,6 +17,7 @@ from agent.crdt.space import (
 )
 from agent.projection.expected import read_projected
 from agent.projection.parts import Parts
+from agent.projection.profiles import ProfileHash
 from agent.projection.window import Included
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.scripts import Change
@@ -32,9 +33,10 @@ class PolicyChanges:
         self._parts = parts
         self._writer = parts.writer
         self._windows = windows
+        self.profiles = ProfileHash(parts)
 
     async def apply(self, rows: Sequence[Row], before: Included) -> None:
-        """Apply changed definitions, marks and erasures, before the members of the same read."""
+        """Apply definitions, marks, erasures and profiles, before the members of the same read."""
         windows = self._windows
         known = windows.policy.erased
         windows.policy = windows.policy.with_rows(rows)
@@ -49,17 +51,21 @@ class PolicyChanges:
         for row in rows:
             if row.space == MARKS_SPACE and row.slot[0] == Kind.COLLECTED:
                 windows.collect(row, change)
-        nameless = False
+        nameless, erased_names = False, list[bytes]()
         for row in rows:
             if row.space == ERASED_SPACE and row.slot[0] == Kind.ERASURE:
                 name = row.body if row.major == 1 else known.tombstone(row.member).name
                 nameless = nameless or not name
                 if name:
+                    erased_names.append(name)
                     change = await self._erase(name, before, change)
         if nameless:
             change = await self._fill_all(change)
         if change:
             await self._writer.write(change)
+        if nameless and self.profiles.is_used:
+            await self.profiles.refill(serve=False)
+        await self.profiles.apply(rows, erased_names, windows.policy.erased)
 
     async def _erase(self, name: bytes, before: Included, change: Change) -> Change:
         """Remove a name from all windows; returns the change to go on with."""

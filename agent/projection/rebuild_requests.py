@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from cachetools import FIFOCache
 
 from agent.projection.follower import Follower
+from agent.projection.profiles import PROFILES, PROFILES_ID
 from agent.projection.window import Filling, MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 
@@ -65,11 +66,15 @@ class RebuildRequests:
         if self._members or self._keys:
             members, keys, written = self._members, self._keys, self._written
             self._members, self._keys, self._written = {}, set(), asyncio.Event()
+            if profiles := members.pop(PROFILES_ID, None):
+                await follower.profiles.rewrite([*profiles])
             await follower.rewrite(members, keys)
             written.set()
         if self.boards or self._windows:
             boards, windows = sorted(self.boards), sorted(self._windows)
             await follower.refill_all(boards, windows)
+            if PROFILES in boards or PROFILES_ID in windows:
+                await follower.profiles.refill(serve=True)
             self.rebuilds.begin(boards, follower.windows)
             self.boards.difference_update(boards)
             self._windows.difference_update(windows)
@@ -104,6 +109,7 @@ class _Rebuild:
 
     boards: set[str]
     incomplete: set[WindowId] = field(default_factory=set)
+    awaits_profiles: bool = False
     windows: int = 0
     members: int = 0
 
@@ -128,12 +134,15 @@ class Rebuilds:
                 rebuild.incomplete.update(
                     window.id for window in windows.of(name) if _is_pending(window)
                 )
+            rebuild.awaits_profiles |= PROFILES in rebuild.boards & begun
             rebuild.boards -= begun
 
     def on_swapped(self, window: WindowId, members: int) -> None:
         """Note that a window is complete."""
         for rebuild in self._rebuilds.values():
-            if window in rebuild.incomplete:
+            if window == PROFILES_ID:
+                rebuild.awaits_profiles = False
+            elif window in rebuild.incomplete:
                 rebuild.incomplete.discard(window)
                 rebuild.windows += 1
                 rebuild.members += members
@@ -156,7 +165,7 @@ class Rebuilds:
             total = None
         return RebuildState(
             id_,
-            ended=not rebuild.boards and not rebuild.incomplete,
+            ended=not (rebuild.boards or rebuild.incomplete or rebuild.awaits_profiles),
             windows=rebuild.windows,
             members=rebuild.members,
             done=rebuild.members + done,

@@ -12,7 +12,7 @@ from agent.boards.erasures import KEY_BYTES, PURGED, id_of
 from agent.crdt.cell import Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.slot import Kind, name_of
-from agent.crdt.space import BANS_SPACE, ERASED_SPACE, decode_space, is_own
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE, PROFILES_SPACE, decode_space, is_own
 from agent.entry import name_bytes, rfc3339
 from agent.errors import NotFound, Refused
 from agent.region.shard_client import ShardCall
@@ -195,12 +195,12 @@ async def count_cells(services: Services, member: bytes) -> dict[str, int]:
 def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
     """Count the cells of a member by board, each up to a limit.
 
-    `~bans`, which no board is called, counts what is kept of its bans. What it did to others as
-    their actor is not cells_read for: that can't be found by name.
+    `~bans`, which no board is called, counts what is kept of its bans, and `~profiles` its profile.
+    What it did to others as their actor is not counted: that can't be found by name.
     """
     counts: dict[str, int] = {}
     for space in snapshot.spaces():
-        if is_own(space) and space != BANS_SPACE:
+        if is_own(space) and space not in (BANS_SPACE, PROFILES_SPACE):
             continue
         decoded = decode_space(space)
         if decoded is None:

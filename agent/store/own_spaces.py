@@ -14,7 +14,7 @@ from agent.boards.possible import BOUNDS, is_possible
 from agent.crdt.cell import Key, Row, row_of
 from agent.crdt.fingerprint import fits, is_row
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, ERASED_SPACE
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE, PROFILES_SPACE
 from agent.store.runs import Runs
 
 _CELLS = "SELECT member, slot, major, minor, body, inc, seq, print FROM cells WHERE space = ?"
@@ -78,6 +78,8 @@ def load_erasures(db: sqlite3.Connection) -> Erasures:
 
 def impossible_in(db: sqlite3.Connection, space: bytes) -> list[Key]:
     """The intact cells of an own space that hold impossible values."""
+    if space == PROFILES_SPACE:  # large, and written only by versions that check its bounds
+        return []
     # In these two spaces, the bounds alone decide about these kinds.
     kinds = (Kind.ACK, Kind.ERASURE, Kind.FLAG) if space in (BANS_SPACE, ERASED_SPACE) else ()
     within = [

@@ -20,7 +20,7 @@ from agent.config import SHARDS, Config
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
-from agent.crdt.space import MARKS_SPACE
+from agent.crdt.space import MARKS_SPACE, PROFILES_SPACE
 from agent.errors import ConfigError, StoreError
 from agent.shards import config_of, shard_of
 from agent.store.archive import Progress, in_silence
@@ -124,6 +124,11 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
         f"DELETE FROM cells WHERE {_OF_BOARDS} AND CASE WHEN member <> ? THEN NOT is_mine(member)"  # noqa: S608 -- constants
         " ELSE substr(slot, 1, 1) = ? AND body <> x'' AND NOT is_mine(body) END",
         (sketch, top),
+    )
+    connection.execute(
+        "DELETE FROM cells WHERE space IN (SELECT id FROM spaces WHERE space = ?)"
+        " AND NOT is_mine(member)",
+        (PROFILES_SPACE,),
     )
     connection.execute(f"DELETE FROM totals WHERE {_OF_BOARDS} AND NOT is_mine(member)")  # noqa: S608
     forget_empty(connection, Tables(connection).spaces())

@@ -296,6 +296,7 @@ class Ending:
                 problems.append(f"a{place.index} and a{first.index} have different boards")
             problems += world.keyed.problems(f"a{place.index}", cells)
             problems += world.corrections.problems(f"a{place.index}", cells)
+            problems += world.profiles.problems(f"a{place.index}", cells)
             problems += world.actors.problems(f"a{place.index}", cells)
             if world.settings.keeps:
                 there = {member.name for member in self._members()}

@@ -259,6 +259,17 @@ class Adjust:
 
 
 @dataclass(frozen=True, slots=True)
+class Rename:
+    """A member's profile is set, or deleted if `name` is None. `at_ms`: the client's time."""
+
+    at: int
+    place: int
+    member: str
+    name: str | None
+    at_ms: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class Contrary:
     """An actor is removed at one place, and added again at the other.
 
@@ -322,6 +333,7 @@ Event: TypeAlias = (
     | Keep
     | Moderate
     | Adjust
+    | Rename
     | Contrary
     | Certify
     | Override

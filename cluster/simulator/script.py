@@ -13,6 +13,7 @@ from random import Random
 from agent.boards.definition import Definition
 from agent.replica.exchange import ChunkLimits
 from cluster.simulator import events as ev
+from cluster.simulator import profile_events
 from cluster.simulator.entries import Entries
 from cluster.simulator.events import HOUR_MS, START_MS, Event
 from cluster.simulator.themes import (
@@ -184,6 +185,8 @@ class _Script:
                 # Most windows are closed by then: what comes late comes now and then.
                 kind = r.choice(("entries", "certify", "certify", "round"))  # noqa: PLW2901
             events += self._event(kind, at)
+        if settings.theme == profile_events.THEME:
+            events += profile_events.renames(settings.seed, events, settings.agents)
         return self._with_stores(sorted([*events, *self._later], key=lambda event: event.at))
 
     def _with_stores(self, events: Sequence[Event]) -> list[Event]:

@@ -31,6 +31,7 @@ from cluster.simulator.history import History
 from cluster.simulator.keyed import KeyedEntries
 from cluster.simulator.newer import NewerAgent
 from cluster.simulator.place import Place
+from cluster.simulator.profiles import Profiles
 from cluster.simulator.requests import Requests
 from cluster.simulator.script import Settings
 from cluster.simulator.sketch import Sketches
@@ -78,6 +79,7 @@ class World:
         self._requests = Requests(
             self.history, self.seen, self.keyed, self.actors, self.corrections
         )
+        self.profiles = Profiles(self.history, self.seen)
         self.newer = NewerAgent(self.history)
         self.sketches = Sketches(self.history, settings.omit)
         self.places = [
@@ -135,6 +137,8 @@ class World:
         now_ms = self.clock(event.place)
         if isinstance(event, ev.Adjust):
             self.problems += adjust(agent, event, now_ms, self.corrections, self.seen)
+        elif isinstance(event, ev.Rename):
+            self.problems += self.profiles.rename(agent, event, now_ms)
         else:
             self._do(agent, event, now_ms)
         self.changed(event.place)

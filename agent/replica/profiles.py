@@ -1,0 +1,71 @@
+"""The operation that sets and deletes profiles."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from agent.boards.rules.base import ReadSet
+from agent.crdt import profile
+from agent.errors import EntryError, MemberErased, Refused
+from agent.replica.features import PROFILES
+from agent.replica.operation import Imported, Operation
+from agent.replica.write_batch import WriteBatch
+
+
+class ProfileChange(NamedTuple):
+    """One validated write.
+
+    position: its index in the request. packed: see agent/crdt/profile.py.
+    at_ms: the caller's time for it, if any.
+    """
+
+    position: int
+    member: bytes
+    packed: bytes
+    at_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SetProfiles(Operation):
+    """Apply profile writes in order. Those of erased members are listed as refused."""
+
+    changes: Sequence[ProfileChange]
+
+    from_client = True
+
+    @property
+    def cost(self) -> int:
+        """The number of profiles."""
+        return len(self.changes) + 1
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The members' profile cells."""
+        return ReadSet({profile.profile_key(change.member) for change in self.changes})
+
+    def apply(self, batch: WriteBatch) -> Imported:
+        """Write each cell, even with unchanged content: it must win over unseen earlier writes."""
+        batch.state.ring.require(PROFILES)
+        outcome = Imported()
+        for position, member, packed, at_ms in self.changes:
+            if batch.erased(member):
+                outcome.refused.append(entry_error(position, MemberErased()))
+                continue
+            key = profile.profile_key(member)
+            current = batch.value(key)
+            value = profile.written(current, packed, at_ms, batch.now_ms)
+            if current is None or value > current:
+                batch.write(key, value)
+            if packed == (profile.DELETED if current is None else current[2]):
+                outcome.unchanged += 1
+            elif current is not None and value < current:
+                outcome.superseded += 1
+            else:
+                outcome.imported += 1
+        return outcome
+
+
+def entry_error(position: int, error: Refused) -> EntryError:
+    """The rejection of one profile of a batch."""
+    return EntryError(position, error.code, error.text, error.hint, error.field)

@@ -1,0 +1,108 @@
+"""Profiles over HTTP: writes, limits, batches and erasure."""
+
+from urllib.parse import quote
+
+import msgspec
+import pytest
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+async def put(api, member, **content):
+    return await api.call("PUT", f"/v1/profiles/{quote(member, safe='')}", content)
+
+
+async def stored(api, member):
+    response = await api.get(f"/v1/profiles/{quote(member, safe='')}")
+    return (
+        (response.body["name"], response.body["data"]) if response.status == 200 else response.code
+    )
+
+
+async def test_profile_is_set_replaced_and_deleted(api):
+    member, data = "a/ñ n", {"avatar": "https://example.com/a.png", "level": 2**60, "xp": 1.5}
+    assert await stored(api, member) == "unknown_profile"
+    assert (await put(api, member, name="Zoë <b>", data=data)).body["changed"]
+    assert await stored(api, member) == ("Zoë <b>", data)
+    assert not (await put(api, member, name="Zoë <b>", data=data)).body["changed"]
+    await put(api, member, name="Ann")
+    assert await stored(api, member) == ("Ann", None)
+    old = (await put(api, member, name="Old", at="2020-01-01T00:00:00Z")).body
+    assert (old["changed"], old["superseded"]) == (False, True)
+    path = f"/v1/profiles/{quote(member, safe='')}"
+    assert (await api.call("DELETE", f"{path}?at=5")).body["superseded"]
+    assert (await api.call("DELETE", path)).body["changed"]
+    assert not (await api.call("DELETE", path)).body["changed"]
+    assert await stored(api, member) == "unknown_profile"
+
+
+async def test_profile_is_accepted_as_msgpack(api):
+    raw = msgspec.msgpack.encode({"name": "Pat", "data": [1, "x"]})
+    headers = {"Content-Type": "application/msgpack"}
+    assert (await api.call("PUT", "/v1/profiles/pat", raw=raw, headers=headers)).status == 200
+    assert await stored(api, "pat") == ("Pat", [1, "x"])
+
+
+@pytest.mark.parametrize(
+    ("content", "code", "words"),
+    [
+        ({}, "malformed", ["name"]),
+        ({"name": ""}, "malformed", ["name", "256"]),
+        ({"name": "é" * 129}, "malformed", ["name", "256"]),
+        ({"name": "a\0"}, "malformed", ["name", "NUL"]),
+        ({"name": 5}, "malformed", ["name"]),
+        ({"name": "A", "avatar": "x"}, "malformed", ["avatar"]),
+        ({"name": "A", "data": "d" * 1022}, "too_large", ["data", "1024"]),
+        ({"name": "A", "at": "2090-01-01T00:00:00Z"}, "out_of_range", ["at", "60,000"]),
+    ],
+)
+async def test_invalid_profile_names_the_field_and_changes_nothing(api, content, code, words):
+    await put(api, "kept", name="Kept")
+    response = await put(api, "kept", **content)
+    assert response.code == code
+    assert all(word in response.body["detail"] for word in words), response.body
+    assert await stored(api, "kept") == ("Kept", None)
+
+
+async def test_batch_is_rejected_whole_unless_it_is_partial(api):
+    rows = [
+        {"member": "b1", "name": "First"},
+        {"member": "b2", "name": ""},
+        {"member": "b1", "name": "Again"},
+        {"member": "..", "name": "Dots"},
+    ]
+    rejected = await api.post("/v1/profiles", {"profiles": rows})
+    assert rejected.body["detail"].startswith("profiles[1].name: ")
+    assert [error["index"] for error in rejected.body["errors"]] == [1, 3]
+    assert await stored(api, "b1") == "unknown_profile"
+    summary = (await api.post("/v1/profiles?partial=true", {"profiles": rows})).body
+    assert (summary["changed"], [error["index"] for error in summary["refused"]]) == (2, [1, 3])
+    assert await stored(api, "b1") == ("Again", None)
+    nothing = (await api.post("/v1/profiles?partial=true", {"profiles": rows[1:2]})).body
+    assert (nothing["changed"], len(nothing["refused"])) == (0, 1)
+
+
+async def test_large_batch_is_listed_in_pages(api):
+    names = {f"z{number:04}": f"Name {number}" for number in range(2_100)}
+    rows = [{"member": member, "name": name} for member, name in names.items()]
+    assert (await api.post("/v1/profiles", {"profiles": rows})).body["changed"] == len(rows)
+    await api.call("DELETE", "/v1/profiles/z0005")
+    del names["z0005"]
+    listed, cursor = [], "z"
+    while cursor is not None:
+        page = (await api.get(f"/v1/profiles?limit=1000&cursor={cursor}")).body
+        listed += [(row["member"], row["name"]) for row in page["profiles"]]
+        cursor = page["next"]
+    assert listed == [*names.items()]
+
+
+async def test_erased_member_has_no_profile_and_gets_none(api):
+    await put(api, "eve", name="Eve")
+    assert (await api.call("DELETE", "/v1/members/eve?dry_run=true")).body["cells"] == {
+        "~profiles": 1
+    }
+    await api.call("DELETE", "/v1/members/eve")
+    assert await stored(api, "eve") == "member_erased"
+    assert (await put(api, "eve", name="Eve")).code == "member_erased"
+    listed = (await api.get("/v1/profiles?cursor=e&limit=1")).body["profiles"]
+    assert "eve" not in [row["member"] for row in listed]

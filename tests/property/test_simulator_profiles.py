@@ -1,0 +1,36 @@
+"""The simulator's seeds exercise profiles, and its oracle detects a wrong order."""
+
+from collections import Counter
+from unittest import mock
+
+from agent.crdt import profile
+from cluster.simulator import simulate
+from cluster.simulator.profile_events import THEME
+from tests.property.test_simulator_workloads import assert_detected, seeds_of
+
+OUTCOMES = {
+    "profile set",
+    "profile deleted",
+    "profile superseded",
+    "profile written behind a faster clock",
+    "profile checked",
+    "profile erased",
+    "profile of an erased member rejected",
+}
+
+
+def test_ci_seeds_include_every_outcome():
+    seen = Counter()
+    for seed in seeds_of(THEME):
+        report = simulate(seed)
+        assert not report.problems
+        seen.update(report.faults)
+        if seen.keys() >= OUTCOMES:
+            break
+    assert OUTCOMES - seen.keys() == set()
+
+
+def test_write_that_ignores_a_faster_clock_is_detected():
+    written = profile.written
+    with mock.patch.object(profile, "written", lambda _, *rest: written(None, *rest)):
+        assert_detected(THEME, "the profile is")
