@@ -10,6 +10,8 @@ from aiohttp import web
 from agent.api.call import Call
 from agent.api.http.bodies import header_tags
 from agent.api.http.connections import send
+from agent.api.http.route import Query
+from agent.api.queries import LIMIT, NAME_CURSOR
 from agent.errors import Malformed, TallyringError, words_of
 from agent.service.dispatch import dispatch
 from agent.service.finals.export import ExportFinal, export_final
@@ -21,6 +23,13 @@ MATCHES = (
     ("If-Match", "Return 412 unless the final standings have this ETag."),
     ("If-None-Match", "Return 304 if the final standings have this ETag."),
 )
+FINAL_GROUP = Query(
+    "group",
+    "string",
+    "Rank within a certified group, as NAME:VALUE. For a member, NAME alone selects its own.",
+    least=1,
+)
+FEED_QUERY = (NAME_CURSOR, LIMIT, Query("board", "string", "List only this board.", least=1))
 
 _log = structlog.get_logger(__name__)
 

@@ -18,7 +18,7 @@ BANDS_MAX = 16  # per board and per grouping
 BAND_NAME_BYTES_MAX = 32
 BAND_RANKS_MAX = 1_000_000_000
 PERCENT_DECIMALS = 4
-_PERCENT_UNITS = 10**PERCENT_DECIMALS
+_PERCENT_UNITS: int = 10**PERCENT_DECIMALS
 _BOUNDS = ("top", "top_percent", "bottom", "bottom_percent")
 
 

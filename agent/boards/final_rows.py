@@ -8,6 +8,10 @@ removed from a row without changing the hash, and anyone who has the rows can ch
     row's digest      sha256(msgpack [rank, score, reached_ms or nil, member's digest])
     hash              sha256("tallyring final 1" + space + all rows' digests)
 
+On a board with bands or groups, `sha256(Rewards.packed())` precedes the rows' digests, and a row
+with groups adds the map of its groups as a fifth element. The first chunk is then a map that also
+holds the `Rewards`; every other chunk is a list of rows.
+
 A salt follows from the name and a key that only the ring has, so that all agents make the same rows
 and a reader can not guess names from digests.
 """
@@ -17,19 +21,20 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b, sha256
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeVar
 
 import msgpack
 import msgspec
 import zstandard
 
+from agent.boards.final_rewards import Rewards
 from agent.crdt.total import NEVER_MS
 
 if TYPE_CHECKING:  # the rules, which a command that verifies a file does without
     from agent.boards.rules.base import Standing
 
 CHUNK_ROWS = 1_000
-CHUNK_BYTES_MAX = 2**20  # unpacked: names of 256 bytes and all numbers are less than half of it
+CHUNK_BYTES_MAX = 2**20  # unpacked: a row with the longest name and four groups has under 900 bytes
 SALT_BYTES = 16
 SUM_MODULUS = 2**256  # of the sum over the digests of live standings
 HASH_BYTES = 32
@@ -44,6 +49,7 @@ class FinalRow(NamedTuple):
     reached_ms: when its score was reached; None on boards that keep no time.
     member: its name; None once it was erased.
     proof: the salt of its name; the member's digest itself once it was erased.
+    groups: its value in each grouping, sorted by name; None if it has none. An erasure keeps them.
     """
 
     rank: int
@@ -51,6 +57,7 @@ class FinalRow(NamedTuple):
     reached_ms: int | None
     member: bytes | None
     proof: bytes
+    groups: dict[str, str] | None = None
 
     @property
     def member_digest(self) -> bytes:
@@ -61,21 +68,37 @@ class FinalRow(NamedTuple):
     def digest(self) -> bytes:
         """The digest of the row."""
         fields = [self.rank, self.score, self.reached_ms, self.member_digest]
-        return sha256(msgpack.packb(fields)).digest()
+        return sha256(msgpack.packb([*fields, self.groups] if self.groups else fields)).digest()
 
     def erased(self) -> FinalRow:
         """The row without its name."""
         return self._replace(member=None, proof=self.member_digest)
 
 
-_rows = msgspec.msgpack.Decoder(Annotated[list[FinalRow], msgspec.Meta(max_length=CHUNK_ROWS)])
+RowT = TypeVar("RowT")
+_Rows = Annotated[list[RowT], msgspec.Meta(max_length=CHUNK_ROWS)]
 
 
-def standing_digest(member: bytes, standing: Standing | None) -> int:
+class _FirstChunk(msgspec.Struct, Generic[RowT]):
+    rewards: Rewards
+    rows: _Rows[RowT]
+
+
+_decoded = msgspec.msgpack.Decoder(_Rows[FinalRow] | _FirstChunk[FinalRow])
+_undecoded = msgspec.msgpack.Decoder(_Rows[msgspec.Raw] | _FirstChunk[msgspec.Raw])
+decode_row: Callable[[msgspec.Raw], FinalRow] = msgspec.msgpack.Decoder(FinalRow).decode
+"""Decode one row of `split_chunk`, or raise ValueError."""
+
+
+def standing_digest(
+    member: bytes, standing: Standing | None, groups: dict[str, str] | None = None
+) -> int:
     """What one member adds to a window's sum of standings, modulo SUM_MODULUS."""
     if standing is None:
         return 0
     content = _NUMBERS.pack(standing.score, standing.reached_ms) + member
+    if groups:
+        content += b"\0" + msgpack.packb(groups)
     return int.from_bytes(blake2b(content, digest_size=32).digest())
 
 
@@ -85,28 +108,35 @@ def salt_of(space: bytes, member: bytes, key: bytes) -> bytes:
 
 
 def ranked_rows(
-    ordered: Iterable[tuple[int, int, bytes]], space: bytes, key: bytes, *, shared: bool
+    ordered: Iterable[tuple[int, int, bytes] | tuple[int, int, bytes, bytes | None]],
+    space: bytes,
+    key: bytes,
+    *,
+    shared: bool,
 ) -> Iterator[FinalRow]:
     """The rows of a final.
 
     Args:
-        ordered: (score, time reached, member), best first.
+        ordered: (score, time reached, member) and optionally its packed groups, best first.
         shared: whether equal scores share the best of their ranks.
     """
     rank, before = 0, None
-    for place, (score, reached_ms, member) in enumerate(ordered, 1):
+    for place, (score, reached_ms, member, *packed) in enumerate(ordered, 1):
         if not shared or score != before:
             rank = place
         before = score
         reached = None if reached_ms == NEVER_MS else reached_ms
-        yield FinalRow(rank, score, reached, member, salt_of(space, member, key))
+        groups = msgpack.unpackb(packed[0]) if packed and packed[0] else None
+        yield FinalRow(rank, score, reached, member, salt_of(space, member, key), groups)
 
 
 class FinalHash:
     """The hash of a final, row by row."""
 
-    def __init__(self, space: bytes) -> None:
+    def __init__(self, space: bytes, rewards: Rewards | None = None) -> None:
         self._hash = sha256(_HEADER + space)
+        if rewards is not None:
+            self._hash.update(sha256(rewards.packed()).digest())
         self.members = 0
 
     def add(self, row: FinalRow) -> None:
@@ -125,9 +155,13 @@ def hash_of_shards(hashes: Iterable[bytes | None]) -> bytes:
     return sha256(_SHARDS_HEADER + b"".join(parts)).digest()
 
 
-def pack_chunk(rows: Iterable[FinalRow]) -> bytes:
-    """The bytes under which rows are kept and sent."""
-    return zstandard.ZstdCompressor(level=3).compress(msgpack.packb(list(rows)))
+def pack_chunk(rows: Iterable[FinalRow], rewards: Rewards | None = None) -> bytes:
+    """The bytes under which rows are kept and sent. Only the first chunk takes `rewards`."""
+    # Older versions read only rows of five fields.
+    content: object = [row if row[-1] else row[:-1] for row in rows]
+    if rewards is not None:
+        content = {"rewards": msgspec.to_builtins(rewards), "rows": content}
+    return zstandard.ZstdCompressor(level=3, write_checksum=True).compress(msgpack.packb(content))
 
 
 def unpack_chunk(data: bytes) -> list[FinalRow]:
@@ -136,11 +170,25 @@ def unpack_chunk(data: bytes) -> list[FinalRow]:
     Raises:
         ValueError: it is no chunk of rows.
     """
+    return _unpack(data, _decoded)[1]
+
+
+def split_chunk(data: bytes) -> tuple[Rewards | None, list[msgspec.Raw]]:
+    """The rewards in a chunk and its undecoded rows, which is much faster than `unpack_chunk`.
+
+    Raises:
+        ValueError: it is no chunk of rows.
+    """
+    return _unpack(data, _undecoded)
+
+
+def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[Rewards | None, list[Any]]:
     try:
         packed = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
-        return _rows.decode(packed)
+        content = decoder.decode(packed)
     except (zstandard.ZstdError, ValueError) as error:
         raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
+    return (None, content) if isinstance(content, list) else (content.rewards, content.rows)
 
 
 def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
@@ -149,6 +197,6 @@ def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
     Raises:
         ValueError: it is no chunk of rows.
     """
-    rows = unpack_chunk(data)
+    rewards, rows = _unpack(data, _decoded)
     kept = [row.erased() if row.member is not None and erased(row.member) else row for row in rows]
-    return None if kept == rows else pack_chunk(kept)
+    return None if kept == rows else pack_chunk(kept, rewards)

@@ -43,6 +43,8 @@ import msgpack
 import msgspec
 
 from agent.boards.catalog import BoardWindow, Catalog
+from agent.boards.definition import Definition
+from agent.boards.final_rewards import Rewards
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.score_encoding import TICKS_MS, ScoreEncoding
 from agent.boards.score_format import EXACT_BITS, INTEGERS, ScoreFormat
@@ -404,6 +406,14 @@ def order_of(encoding: ScoreEncoding) -> Order:
     return encoding.ties, encoding.low, encoding.b, encoding.epoch_ms, encoding.tick_ms
 
 
+def rewards_in(definition: Definition) -> Rewards | None:
+    """The bands and groupings to certify; None if the board has neither."""
+    if not definition.bands and not definition.groups:
+        return None
+    groupings = sorted(definition.groups or (), key=lambda grouping: grouping.name)
+    return Rewards(definition.bands or (), {each.name: each.bands or () for each in groupings})
+
+
 def _certificate_in(version: int, content: object) -> Certificate | None:
     match content:
         case [bytes(hash_), int(members), list() | int() as agents, *more] if 0 <= members < 2**53:
@@ -471,6 +481,7 @@ def content_digest(
     key: bytes,
     hidden: int,
     total: int,
+    rewards: Rewards | None = None,
 ) -> bytes:
     """The digest that an agent says of its standings: 32 bytes.
 
@@ -482,6 +493,8 @@ def content_digest(
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
+    if rewards is not None:
+        fields.append(rewards.packed())
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()
 
 

@@ -23,13 +23,15 @@ import structlog
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.finals import FINAL_KINDS, Final, Step
+from agent.boards.finals import FINAL_KINDS, Final, Step, rewards_in
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.errors import TallyringError
+from agent.finals.changes import FinalChanges
 from agent.finals.copies import Copies, Fetch
 from agent.finals.deadline import absent_agents, overdue_series, with_deadline
+from agent.finals.indexer import Indexer
 from agent.finals.standings import NOTHING_LATE, LateList
 from agent.finals.steps import (
     Action,
@@ -156,6 +158,8 @@ class Certifier:
         )
         self.cutoff = Cutoff(lambda: queue.state, lambda: None)  # replaced by the collector's
         self._copies = Copies(queue, readers, fetch)
+        self.indexer = Indexer(readers, self.fetch_again)
+        self.changes = FinalChanges()
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._certificates_read = False
@@ -177,6 +181,7 @@ class Certifier:
         """Called after each commit: updates sums, and wakes the loop where marks have changed."""
         follow(self._pending, commit)
         if commit.mended:
+            self.changes.reset()
             self._all = self._late_due = True
             self._loop.wake()
         for outcome in commit.outcomes:
@@ -186,6 +191,7 @@ class Certifier:
             for row in outcome.rows if MARKS_SPACE in outcome.spaces else ():
                 if row[0] == MARKS_SPACE and row[2][0] in FINAL_KINDS:
                     self._look_again(row[1])
+                    self.changes.add(row[1])
                     self._shard_conflicts.discard(row[1])
                     self._late_due |= row[2][0] == Kind.OVERRIDE
         watched = _watched(commit.state)
@@ -251,6 +257,7 @@ class Certifier:
         async with asyncio.TaskGroup() as loops:
             loops.create_task(self._readers.watch())
             loops.create_task(self._loop.run())
+            loops.create_task(self.indexer.loop.run())
             if self._has_shards:
                 loops.create_task(self._shards_loop.run())
 
@@ -433,7 +440,7 @@ class Certifier:
                 case MakeKey():
                     await self._queue.submit(MakeHashKey(secrets.token_bytes(KEY_BYTES)))
                 case SumStandings(placed):
-                    digest_sum = window.begin_sum(state)
+                    digest_sum = window.begin_sum(state, placed)
                     summed = await self._copies.sum_of(placed, state)
                     digest_sum.read(summed.total, summed.lsn)
                 case CopyStandings(digest=digest, final=final):
@@ -467,6 +474,10 @@ class Certifier:
                 version=version,
                 hash=hash_,
             )
+            placed = self._queue.state.catalog.placed(action.mark.space)
+            if placed is not None and rewards_in(placed.definition):
+                certificate = action.certificate
+                self.indexer.request(Held(placed.space, certificate.hash, certificate.members))
         return True
 
 

@@ -21,6 +21,7 @@ from agent.boards.final_rows import (
     CHUNK_ROWS,
     FinalHash,
     pack_chunk,
+    split_chunk,
     unpack_chunk,
     without_names,
 )
@@ -39,6 +40,7 @@ from agent.finals.steps import Copied, CopyStandings
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
+from agent.store.final_copy import CopyReader
 from agent.store.finals import Held, chunk_of, final_in, hashes_of, held_late, held_of, rows_of
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
@@ -224,7 +226,9 @@ def _read_late(
         return None
     rows = rows_of(snapshot, held.space, held.hash)
     writers_of = partial(entry_writers, snapshot, held.space)
-    return differences(snapshot, placed, state, rows, Pace(), writers_of)
+    rewards = CopyReader(snapshot, held).rewards()
+    groupings = () if rewards is None else rewards.groups
+    return differences(snapshot, placed, state, rows, Pace(), writers_of, groupings)
 
 
 def last_chunk(members: int, chunk_rows: int) -> int:
@@ -246,7 +250,10 @@ def copied_parts(
     numbers = range(last_chunk(members, chunk_rows) + 1)
     for start in numbers[::at_once]:
         part = numbers[start : start + at_once]
-        chunks = tuple((number, pack_chunk([*islice(rows, chunk_rows)])) for number in part)
+        chunks = tuple(
+            (number, pack_chunk(islice(rows, chunk_rows), None if number else ordered.rewards))
+            for number in part
+        )
         whole = members if part[-1] == numbers[-1] else None
         yield StoreFinalChunks(space, hash_, chunks, erased, whole, lsn=lsn, bans=copy.state.bans)
 
@@ -281,6 +288,8 @@ class Fetched:
         certificate = self._certificate
         rows = unpack_chunk(chunk)
         kept = without_names(chunk, self._erased.closed) or chunk
+        if not number:
+            self._checking = FinalHash(self._space, split_chunk(chunk)[0])
         for row in rows:
             self._checking.add(row)
         members = None if number < self.last else certificate.members

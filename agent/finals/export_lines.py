@@ -11,14 +11,15 @@ on when or where they were written, but the names of members that were erased si
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.final_rewards import GroupPlace, Rewards, group_of
 from agent.boards.final_rows import FinalRow
-from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.boards.score_format import ScoreFormat
 from agent.entry import Score
 
 FORMAT: Literal["tallyring final 1"] = "tallyring final 1"
@@ -44,6 +45,10 @@ class HeaderLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `shards` is there on a ring with shards: the hash of each one's own final, null for one without.
     `hash` is then over these (`hash_of_shards`). `score_format` describes decimals or columns.
+
+    `rewards` holds the bands and groupings, if there were any. `shard_rewards` lists those of each
+    shard if they differ. `shard` marks the export of one of several shards with rewards, whose rows
+    have no bands and no ranks within groups.
     """
 
     format: Literal["tallyring final 1"]
@@ -58,6 +63,9 @@ class HeaderLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: CertificateLine
     shards: list[str | None] | UnsetType = UNSET
     score_format: ScoreFormat | UnsetType = UNSET
+    rewards: Rewards | UnsetType = UNSET
+    shard_rewards: list[Rewards | None] | UnsetType = UNSET
+    shard: int | UnsetType = UNSET
 
 
 class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,6 +74,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `member` is null once it was erased: then `member_digest` stands in the place of the salt.
     `shard` and `shard_rank` are there on a ring with shards: the digest is that of this rank.
     `score` is the stored integer. With decimals or columns, `value` is the score that it encodes.
+    The digest covers the `group` of each of `groups`; a verifier recomputes their ranks and `band`.
     """
 
     row: int
@@ -79,6 +88,8 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     shard: int | UnsetType = UNSET
     shard_rank: int | UnsetType = UNSET
     value: Score | UnsetType = UNSET
+    band: str | UnsetType | None = UNSET
+    groups: dict[str, GroupPlace] | UnsetType = UNSET
 
 
 class EndLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -98,16 +109,6 @@ line_of: Callable[[HeaderLine | RowLine | EndLine], bytes] = msgspec.json.Encode
 """The bytes of a line, without its end."""
 
 
-def lines_of_rows(
-    rows: Iterable[FinalRow], first: int, score_format: ScoreFormat = INTEGERS
-) -> bytes:
-    """The lines of rows; `first` is the number of the first one."""
-    return b"".join(
-        line_of(_line_of_row(row, number, score_format)) + b"\n"
-        for number, row in enumerate(rows, first)
-    )
-
-
 def name_of_row(row: FinalRow) -> str | None:
     """The name in a row; None once it was erased, and where it is not UTF-8."""
     try:
@@ -116,7 +117,14 @@ def name_of_row(row: FinalRow) -> str | None:
         return None
 
 
-def _line_of_row(row: FinalRow, number: int, score_format: ScoreFormat) -> RowLine:
+def line_of_row(
+    row: FinalRow,
+    number: int,
+    score_format: ScoreFormat,
+    band: str | UnsetType | None = UNSET,
+    groups: dict[str, GroupPlace] | UnsetType = UNSET,
+) -> RowLine:
+    """The line of the row with this number."""
     name = name_of_row(row)
     return RowLine(
         row=number,
@@ -128,6 +136,8 @@ def _line_of_row(row: FinalRow, number: int, score_format: ScoreFormat) -> RowLi
         salt=UNSET if name is None else row.proof.hex(),
         member_digest=row.member_digest.hex() if name is None else UNSET,
         value=value_of(row.score, score_format),
+        band=band,
+        groups=groups,
     )
 
 
@@ -164,7 +174,12 @@ def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
         raise ValueError("the row needs either a member and salt, or a member_digest")
     name = None if fields.member is None else fields.member.encode()
     rank = fields.rank if fields.shard_rank is UNSET else fields.shard_rank
-    row = FinalRow(rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof))
+    groups = dict(group_of(place.group) for place in (fields.groups or {}).values())
+    if list(groups) != list(fields.groups or {}):
+        raise ValueError("a group does not belong to its grouping")
+    row = FinalRow(
+        rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof), groups or None
+    )
     if row.digest.hex() != fields.digest:
         raise ValueError("the digest does not match the row")
     return fields, row

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import NamedTuple
+
+import msgpack
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import (
@@ -22,7 +24,10 @@ from agent.boards.final_rows import (
     ranked_rows,
     standing_digest,
 )
+from agent.boards.finals import rewards_in
+from agent.boards.groupings import Grouping, groups_in
 from agent.boards.rules.base import Standing
+from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.replica.state import State
 from agent.store.reads import Snapshot
@@ -53,28 +58,46 @@ class Pace:
 
 def standings(
     snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced
-) -> Iterator[tuple[bytes, Standing]]:
-    """Read every member of a window with its standing, by name; without erased ones.
+) -> Iterator[tuple[bytes, Standing, dict[str, str] | None]]:
+    """Read every member of a window with its standing and groups, by name; without erased ones.
 
     Of no window of a `trend` board: its members have no cells of their own.
     """
     rule, space, erased = placed.board.scoring, placed.space, state.erased.closed
+    groupings = placed.definition.groups
     after = b""
     while True:
-        page: list[tuple[bytes, Standing | None]]
+        page: list[tuple[bytes, Standing | None, list[tuple[bytes, Value]] | None]]
         if rule.many_cells:
             totals = snapshot.totals_after(space, after, PAGE_CELLS)
-            page = [(name, rule.standing(total)) for name, total in totals]
+            page = [(name, rule.standing(total), None) for name, total in totals]
         else:
             cells = snapshot.members_after(space, after, PAGE_CELLS)
-            page = [(name, rule.standing_of(slots)) for name, slots in cells]
+            page = [(name, rule.standing_of(slots), slots) for name, slots in cells]
         if not page:
             return
-        for name, standing in page:
+        for name, standing, slots in page:
             if standing is not None and not erased(name):
-                yield name, standing
+                groups = (
+                    _groups_of(snapshot, (space, name), groupings, slots) if groupings else None
+                )
+                yield name, standing, groups
         after = page[-1][0]
         pace()
+
+
+def _groups_of(
+    snapshot: Snapshot,
+    member: MemberKey,
+    groupings: tuple[Grouping, ...],
+    slots: list[tuple[bytes, Value]] | None,
+) -> dict[str, str] | None:
+    """A member's groups as in a FinalRow. `slots` are its cells, if they were read already."""
+    if slots is None:
+        cells = (snapshot.cell((*member, grouping.slot)) for grouping in groupings)
+        slots = [(cell[0].slot, cell[0].value) for cell in cells if cell is not None]
+    values = sorted(groups_in(groupings, slots).items())
+    return {name: value.decode(errors="replace") for name, value in values} or None
 
 
 class Summed(NamedTuple):
@@ -88,8 +111,8 @@ class Summed(NamedTuple):
 def summed(snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
     """The sum over the digests of a window's standings."""
     total, members = 0, 0
-    for name, standing in standings(snapshot, placed, state, pace):
-        total += standing_digest(name, standing)
+    for name, standing, groups in standings(snapshot, placed, state, pace):
+        total += standing_digest(name, standing, groups)
         members += 1
     return Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
 
@@ -103,6 +126,7 @@ class Ordered:
     def __init__(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> None:
         self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         self._placed = placed
+        self.rewards = rewards_in(placed.definition)
         self.summed = Summed(0, 0, snapshot.newest_lsn)
         try:
             self._fill(snapshot, state, pace)
@@ -112,16 +136,24 @@ class Ordered:
 
     def _fill(self, snapshot: Snapshot, state: State, pace: Paced) -> None:
         db, encoding, board = self._db, self._placed.encoding, self._placed.board.name
-        db.execute("CREATE TABLE rows (score INTEGER, tie INTEGER, reached INTEGER, member BLOB)")
+        db.execute(
+            "CREATE TABLE rows (score INTEGER, tie INTEGER, reached INTEGER, member BLOB, groups)"
+        )
         db.execute("BEGIN")
         total, members = 0, 0
-        for name, standing in standings(snapshot, self._placed, state, pace):
-            total += standing_digest(name, standing)
+        for name, standing, groups in standings(snapshot, self._placed, state, pace):
+            total += standing_digest(name, standing, groups)
             if not state.bans.hides(name, board):
                 members += 1
                 tie = encoding.composite(0, standing.reached_ms)
-                row = (standing.score, tie, standing.reached_ms, name)
-                db.execute("INSERT INTO rows VALUES (?, ?, ?, ?)", row)
+                row = (
+                    standing.score,
+                    tie,
+                    standing.reached_ms,
+                    name,
+                    groups and msgpack.packb(groups),
+                )
+                db.execute("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", row)
         db.execute("COMMIT")
         self.summed = Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
 
@@ -130,13 +162,14 @@ class Ordered:
         placed = self._placed
         way = "ASC" if placed.encoding.low else "DESC"
         rows = self._db.execute(
-            f"SELECT score, reached, member FROM rows ORDER BY score {way}, tie {way}, member {way}"  # noqa: S608 -- constants
+            "SELECT score, reached, member, groups FROM rows"  # noqa: S608 -- constants
+            f" ORDER BY score {way}, tie {way}, member {way}"
         )
         return ranked_rows(rows, placed.space, key, shared=placed.encoding.ties == "shared")
 
     def hash(self, key: bytes, pace: Paced) -> bytes:
         """The hash of the final."""
-        digest = FinalHash(self._placed.space)
+        digest = FinalHash(self._placed.space, self.rewards)
         for row in self.rows(key):
             digest.add(row)
             if digest.members % PAGE_CELLS == 0:
@@ -149,12 +182,16 @@ class Ordered:
 
 
 class Late(NamedTuple):
-    """A member whose live score differs from its final one; None where it has none."""
+    """A member whose live score or groups differ from its final ones. A missing score is None.
+
+    groups: its final and its live groups, if they differ.
+    """
 
     member: bytes
     final_score: int | None
     live_score: int | None
     reached_ms: int | None
+    groups: tuple[dict[str, str], dict[str, str]] | None = None
 
 
 class LateList(NamedTuple):
@@ -179,37 +216,56 @@ def differences(
     rows: Iterable[FinalRow],
     pace: Paced,
     writers_of: Callable[[bytes], Iterable[int]] = lambda _member: (),
+    groupings: Collection[str] = (),
 ) -> LateList:
     """Compare the live standings of a window with the rows of its final.
 
     Members that are banned now are shown beside the final, not here.
+
+    Args:
+        groupings: those of the final. One that the board no longer has is not compared.
     """
+    compared = [each.name for each in placed.definition.groups or () if each.name in groupings]
+
+    def packed(groups: dict[str, str] | None) -> bytes | None:
+        if not compared:
+            return None
+        data: bytes = msgpack.packb(
+            {key: groups[key] for key in compared if groups and key in groups}
+        )
+        return data
+
     hides, erased = partial(state.bans.hides, board=placed.board.name), state.erased.closed
     with closing(sqlite3.connect("", isolation_level=None)) as db:
         db.execute(
-            "CREATE TABLE rows (member BLOB PRIMARY KEY, score INTEGER, reached INTEGER)"
-            " WITHOUT ROWID"
+            "CREATE TABLE rows (member BLOB PRIMARY KEY, score INTEGER, groups BLOB) WITHOUT ROWID"
         )
         db.execute("BEGIN")
         for at, row in enumerate(rows):
             if row.member is not None and not erased(row.member):
-                values = (row.member, row.score, row.reached_ms)
+                values = (row.member, row.score, packed(row.groups))
                 db.execute("INSERT INTO rows VALUES (?, ?, ?)", values)
             if at % PAGE_CELLS == 0:
                 pace()
         changed: list[Late] = []
         writers: set[int] = set()
         count = 0
-        for name, standing in standings(snapshot, placed, state, pace):
-            was = db.execute("SELECT score FROM rows WHERE member = ?", (name,)).fetchone()
+        for name, standing, groups in standings(snapshot, placed, state, pace):
+            was = db.execute("SELECT score, groups FROM rows WHERE member = ?", (name,)).fetchone()
             db.execute("DELETE FROM rows WHERE member = ?", (name,))
             score = None if was is None else was[0]
-            if score == standing.score or hides(name):
+            has_moved = was is not None and was[1] != packed(groups)
+            if (score == standing.score and not has_moved) or hides(name):
                 continue
             count += 1
             writers.update(writers_of(name))
             if len(changed) < LATE_SHOWN_MAX:
-                changed.append(Late(name, score, standing.score, standing.reached_ms))
+                moved = (
+                    (msgpack.unpackb(was[1]), msgpack.unpackb(packed(groups)))
+                    if has_moved
+                    else None
+                )
+                changed.append(Late(name, score, standing.score, standing.reached_ms, moved))
         gone = db.execute("SELECT member, score FROM rows ORDER BY member").fetchall()
         db.execute("COMMIT")
     absent = [Late(name, score, None, None) for name, score in gone if not hides(name)]

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
+from agent.boards.definition import Definition
 from agent.boards.final_blockers import Waits, waits_of
 from agent.boards.final_rows import SUM_MODULUS
 from agent.boards.finals import (
@@ -26,6 +27,7 @@ from agent.boards.finals import (
     frozen_copy,
     next_step,
     order_of,
+    rewards_in,
     vote_body,
     vote_in,
 )
@@ -55,11 +57,13 @@ class DigestSum:
     """The sum over the digests of a window's standings: read once, then followed by commits.
 
     erased: how many names were erased when it was read.
+    grouped_by: the definition whose groupings it covers; None if that has none.
     lsn: of the snapshot that it was read from; None until then.
     usable: whether it is known.
     """
 
     erased: int
+    grouped_by: Definition | None = None
     total: int = 0
     lsn: int | None = None
     usable: bool = False
@@ -106,10 +110,17 @@ class PendingWindow:
     missing_since: float | None = None
     orders: dict[bytes, Order] = field(default_factory=dict)
 
-    def begin_sum(self, state: State) -> DigestSum:
+    def begin_sum(self, state: State, placed: BoardWindow | None = None) -> DigestSum:
         """Follow the window's sum from now on; the caller reads it."""
-        self.sum = DigestSum(len(state.erased))
+        self.sum = DigestSum(len(state.erased), placed and _grouped_by(placed))
         return self.sum
+
+    def has_sum(self, state: State, placed: BoardWindow) -> bool:
+        """Whether the sum is known, for the present erasures and groupings."""
+        if self.sum is None or not self.sum.usable or self.sum.erased != len(state.erased):
+            return False
+        # By identity: groupings that were removed and added again may have missed changes.
+        return self.sum.grouped_by is _grouped_by(placed)
 
     def said(self, step: Step, *, stored: bool) -> None:
         """Discard the copy that a step has shown to be out of date."""
@@ -124,6 +135,10 @@ class PendingWindow:
     def disagrees(self, now_s: float) -> bool:
         """Whether digests have differed for too long."""
         return self.differ_since is not None and now_s - self.differ_since >= DISAGREE_S
+
+
+def _grouped_by(placed: BoardWindow) -> Definition | None:
+    return placed.definition if placed.definition.groups else None
 
 
 def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
@@ -218,9 +233,7 @@ def next_action(
         if key is None:
             if makes_key(final, state):
                 return MakeKey()
-        elif (
-            pending.sum is None or not pending.sum.usable or pending.sum.erased != len(state.erased)
-        ):
+        elif not pending.has_sum(state, placed):
             return SumStandings(placed)
         else:
             digest, state = _digest_to_say(placed, final, state, key, pending)
@@ -479,4 +492,5 @@ def digest_now(placed: BoardWindow, final: Final, state: State, key: bytes, tota
     """The digest of a window's standings, of which `total` is the sum of all members' digests."""
     hidden = state.bans.hidden_sum(placed.board.name)
     required = final.required(state.ring.names())
-    return content_digest(final.version, required, placed.encoding, key, hidden, total)
+    rewards = rewards_in(placed.definition)
+    return content_digest(final.version, required, placed.encoding, key, hidden, total, rewards)

@@ -232,6 +232,8 @@ def _added(placed: BoardWindow, space: bytes, outcome: Outcome, loaded: WorkingS
     rule = placed.board.scoring
     if rule.sketched or (rule.register is not None and placed.board.has_adjusted_registers):
         return None
+    if placed.definition.groups:
+        return None  # a member's digest covers its groups, which the outcome need not contain
     rows = {row[:2]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}
     if rule.register is not None and any(row.slot[0] != rule.register for row in rows.values()):
         return None  # repair can deliver an adjustment before its marker

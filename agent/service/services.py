@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from typing import Any, TypeVar, cast
 
 from prometheus_client import CollectorRegistry
 
@@ -22,6 +23,7 @@ from agent.retention.collector import Collector
 from agent.service.tokens import TokenStore
 from agent.store.disk_room import DiskRoom
 
+StateT = TypeVar("StateT")
 LARGE_ANSWER_ROWS = 100
 LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
 
@@ -49,11 +51,18 @@ class Services(Region):
     )
     tokens: TokenStore = field(init=False)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
+    _states: dict[type, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Create the services that follow from the others."""
         Region.__post_init__(self)
         object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
+
+    def process_state(self, kind: type[StateT]) -> StateT:
+        """This agent's one instance of an action's private state, such as a cache."""
+        if kind not in self._states:
+            self._states[kind] = kind()
+        return cast("StateT", self._states[kind])
 
     def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
         """Wait until an answer of so many rows may be made: of large ones only a few at once."""

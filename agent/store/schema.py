@@ -16,6 +16,8 @@
     cursors  how far each log of a peer has been read
     finals   complete copies of windows' standings, by their hash: finals.py
     final_chunks  their rows, a thousand in one
+    final_index   finds members and groups in a copy: final_index.py
+    final_feed    the order in which this agent has listed final standings: final_feed.py
 
 Migrations are those of sqlite-utils: `sqlite-utils schema tallyring.db` and `sqlite-utils rows
 tallyring.db cells` inspect a file that is in use.
@@ -147,6 +149,23 @@ CREATE TABLE garbage (run INTEGER PRIMARY KEY)
 """,
 }
 
+# Derived from the tables above. They are no migration, so that older versions still open the file,
+# its backups and its snapshots. The trigger also runs in those versions.
+DERIVED = """
+CREATE TABLE IF NOT EXISTS final_index (
+    space BLOB NOT NULL, hash BLOB NOT NULL, key BLOB NOT NULL, body BLOB NOT NULL,
+    UNIQUE (space, hash, key)
+);
+CREATE TRIGGER IF NOT EXISTS delete_final_index AFTER DELETE ON finals BEGIN
+    DELETE FROM final_index WHERE space = old.space AND hash = old.hash;
+END;
+CREATE TABLE IF NOT EXISTS final_feed (
+    number INTEGER PRIMARY KEY, id BLOB NOT NULL UNIQUE, mark BLOB NOT NULL, board TEXT NOT NULL,
+    body BLOB NOT NULL
+);
+CREATE INDEX IF NOT EXISTS final_feed_marks ON final_feed (mark)
+"""
+
 
 def upgrade(db: sqlite_utils.Database, version: str, progress: Progress = in_silence) -> None:
     """Run one migration, within a transaction."""
@@ -215,6 +234,7 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
                 _migrate(connection, progress if versions else in_silence)
             if what := _misread(connection):
                 raise StoreError(f"{path}: is corrupt ({what}): {ELSEWHERE}")
+            connection.executescript(f"BEGIN; {DERIVED}; COMMIT")
             on_failure.pop_all()
             return connection
     except sqlite3.Error as error:

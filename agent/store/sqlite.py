@@ -610,6 +610,17 @@ class SqliteStore:
         self._reserved_until = 0.0
         return self._on_tables(lambda db: keep_or_discard(db, operation))
 
+    def change_derived(self, job: Callable[[sqlite3.Connection], Done]) -> Done:
+        """Change derived tables (schema.py) in one transaction, without blocking commits.
+
+        Raises:
+            StoreError: nothing was changed.
+        """
+        try:
+            return self._on_tables(job)
+        except sqlite3.Error as error:
+            raise StoreError(f"{self.path}: {damage(error)}") from error
+
     # --- when a process begins and ends ---------------------------------------------------------
 
     def _claim(self, identity: Identity) -> None:

@@ -16,6 +16,7 @@ from types import MappingProxyType
 
 from msgspec import UNSET
 
+from agent.boards.bands import checked_bands
 from agent.boards.final_rows import FinalHash, FinalRow, hash_of_shards
 from agent.boards.score_format import INTEGERS
 from agent.crdt.space import decode_space
@@ -24,6 +25,7 @@ from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, r
 from agent.finals.signing import is_signed
 from agent.text_files import encoding_of
 from cluster.commands.final_order import MergedOrder
+from cluster.commands.final_places import Places
 
 LINE_BYTES_MAX = 64 * 2**10  # the longest line is far shorter; a file of another kind may have any
 WHOLE_LINE = (b"}\n", b"}\r\n")
@@ -65,19 +67,23 @@ def verify(path: Path) -> Verified:
     with closing(_lines(path)) as lines:
         first = next(lines, b"").removesuffix(b"\n")
         header = _header(first)
-        hashes = Hashes(header)
+        hashes, places = Hashes(header), Places(header)
         for number in range(header.members):
             line = next(lines, b"")
             if not line.endswith(b"\n"):
                 raise ExportError(f"file is truncated at line {number + 2} of {header.members + 2}")
             try:
-                hashes.add(*read_row(line, number))
+                fields, row = read_row(line, number)
+                hashes.add(fields, row)
+                places.add(fields)
             except ValueError as error:
                 raise ExportError(
                     f"line {number + 2} does not match the signed data: {error}"
                 ) from None
         if not hashes.fit():
             raise ExportError("rows do not match the hash in the header")
+        if not places.fit():
+            raise ExportError("the `total` of a group does not match its number of rows")
         last = next(lines, b"")
         if not last:
             raise ExportError("file is truncated: the signature is missing")
@@ -111,7 +117,8 @@ class Hashes:
     def __init__(self, header: HeaderLine) -> None:
         self._header = header
         parts = 1 if header.shards is UNSET else len(header.shards)
-        self._parts = [FinalHash(bytes.fromhex(header.space)) for _ in range(parts)]
+        rewards = header.shard_rewards or [header.rewards or None] * parts
+        self._parts = [FinalHash(bytes.fromhex(header.space), each) for each in rewards]
         self._before: RowLine | None = None
         self._order = MergedOrder() if sum(map(bool, header.shards or ())) > 1 else None
 
@@ -149,11 +156,16 @@ def _header(line: bytes) -> HeaderLine:
         header = read_line(HeaderLine, line)
         decoded = decode_space(bytes.fromhex(header.space))
         (header.score_format or INTEGERS).checked()
+        if header.rewards:
+            for bands in (header.rewards.bands, *header.rewards.groups.values()):
+                checked_bands(bands)
     except (ValueError, Refused) as error:
         raise ExportError(f"line 1 is not a valid export header: {error}") from None
     named = (header.board, header.generation, header.window)
     if decoded is None or (decoded.board, decoded.generation, decoded.window) != named:
         raise ExportError("the window in line 1 does not match its space")
+    if header.shard_rewards and len(header.shard_rewards) != len(header.shards or ()):
+        raise ExportError("`shard_rewards` in line 1 does not match `shards`")
     return header
 
 

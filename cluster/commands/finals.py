@@ -24,6 +24,10 @@ from cluster.commands.terminal import (
 )
 
 PUBLIC_KEY = re.compile("[0-9a-fA-F]{64}")
+CONFLICT = (
+    "CONFLICT: certificates disagree or omit an agent's entries;"
+    " run 'tallyring certify' with --revise"
+)
 generation_option = click.option(
     "--generation", type=click.IntRange(0), help="Board generation. Default: current."
 )
@@ -59,13 +63,15 @@ def final() -> None:
 @click.option(
     "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
 )
+@click.option("--member", help="Show only this member's certified rank, score and band.")
+@click.option("--group", help="Rank within a group: NAME:VALUE, or with --member just NAME.")
 @click.option(
     "--output",
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write a signed export to this file, or resume an interrupted export.",
 )
 @api_options
-def show(
+def show(  # noqa: PLR0913, PLR0917 -- one per option
     api: Api,
     board: str,
     window: str,
@@ -73,6 +79,8 @@ def show(
     version: int | None,
     offset: int,
     limit: int,
+    member: str | None,
+    group: str | None,
     output: Path | None,
 ) -> None:
     """Show the final standings of BOARD for WINDOW, for example 'day:2026-11-30'.
@@ -83,9 +91,15 @@ def show(
     path = _path(board, window, "final")
     query = {"generation": generation, "version": version}
     if output is not None:
+        if member is not None or group is not None:
+            raise click.UsageError("--output exports all rows; omit --member and --group")
         _export(api, path, query, output, {"board": board, "window": window, **query})
         return
-    answer = api.get(path, **query, offset=offset, limit=limit)
+    if member is not None:
+        own = api.get(f"{path}/{segment(member)}", **query, group=group)
+        api.show(own, lambda: _member(own))
+        return
+    answer = api.get(path, **query, offset=offset, limit=limit, group=group)
     if api.as_json:
         click.echo(json.dumps(answer, ensure_ascii=False))
         return
@@ -250,7 +264,7 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
     agents = (
         signed["agents"] if isinstance(signed["agents"], list) else [f"{signed['agents']} agents"]
     )
-    where = f"{answer['board']} {answer['window']}"
+    where = f"{answer['board']} {answer['window']} {safe(answer.get('group', ''))}".rstrip()
     revised = signed["mode"] == "override" and not signed["without"]
     lines = [
         f"{where}: certified, version {signed['version']}, {plural(answer['total'], 'member')}",
@@ -271,10 +285,7 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
         waits = ", ".join(map(safe, pending["waits_for"]))
         lines.append(f"version {pending['version']} is being certified; waiting for {waits}")
     if answer["conflict"]:
-        lines.append(
-            "CONFLICT: certificates disagree or omit an agent's entries;"
-            " run 'tallyring certify' with --revise"
-        )
+        lines.append(CONFLICT)
     if answer["late"]:
         lines.append(
             f"{plural(answer['late'], 'live score')} changed after certification; see 'tallyring"
@@ -291,17 +302,58 @@ def _other(shown: int, certificate: dict[str, Any]) -> str:
 
 
 def _rows(answer: dict[str, Any]) -> Table:
-    made = Table(">rank", "member", *score_headers(answer["entries"]), "reached", "")
-    for row in answer["entries"]:
+    rows = answer["entries"]
+    band = ["band"] if any("band" in row for row in rows) else []
+    groupings = sorted({name for row in rows for name in row.get("groups", ())})
+    made = Table(
+        ">rank", "member", *score_headers(rows), *band, *map(safe, groupings), "reached", ""
+    )
+    for row in rows:
         name = row["member"]
         made.add_row(
             str(row["rank"]),
             "(erased)" if name is None else safe(name),
             *score_cells(row["score"]),
+            *(safe(row[name] or "") for name in band),
+            *(_place(row["groups"].get(name)) for name in groupings),
             row["reached_at"] or "",
             "banned now" if row.get("banned") else "",
         )
     return made
+
+
+def _place(place: dict[str, Any] | None) -> str:
+    """A certified place in a group, such as 'DE: 3 of 30 (promoted)'."""
+    return "" if place is None else f"{safe(place['group'].partition(':')[2])}: {_rank(place)}"
+
+
+def _rank(place: dict[str, Any]) -> str:
+    band = f" ({safe(place['band'])})" if place.get("band") else ""
+    return f"{place['rank']} of {place['total']}{band}"
+
+
+def _member(answer: dict[str, Any]) -> str:
+    within = f" in {safe(answer['group'])}" if "group" in answer else ""
+    lines = [
+        f"{answer['board']} {answer['window']}: certified, version {answer['version']}",
+        f"{safe(answer['member'])}: rank {_rank(answer)}{within}, score {to_text(answer['score'])}",
+        *(f"{safe(name)} {_place(place)}" for name, place in answer.get("groups", {}).items()),
+    ]
+    if answer.get("banned"):
+        lines.append("banned now")
+    if answer["conflict"]:
+        lines.append(CONFLICT)
+    return "\n".join(lines)
+
+
+def _moves(entry: dict[str, Any]) -> str:
+    """How a late member's groups have changed."""
+    before, now = entry.get("final_groups", {}), entry.get("live_groups", {})
+    return ", ".join(
+        safe(f"{name}: {before.get(name, 'none')} -> {now.get(name, 'none')}")
+        for name in sorted(before | now)
+        if before.get(name) != now.get(name)
+    )
 
 
 def _late(answer: dict[str, Any]) -> Table | str:
@@ -316,7 +368,7 @@ def _late(answer: dict[str, Any]) -> Table | str:
             _score(entry["final_score"]),
             _score(entry["live_score"]),
             entry["reached_at"] or "",
-            "",
+            _moves(entry),
         )
     for entry in answer["banned_entries"]:
         made.add_row(safe(entry["member"]), to_text(entry["score"]), "", "", "banned now")

@@ -55,6 +55,10 @@ def test_stored_data_opens_whole(path, tmp_path):
         agent.set_clock(history.TUESDAY)
         wait_for(lambda: {key: agent.scores(*key) for key in history.SCORES}, history.SCORES)
         assert without_new_fields(history.read_all(agent), recorded) == recorded
+        ann = agent.api.get(f"{history.FINAL}/ann")
+        digest = recorded[history.FINAL]["certificate"]["hash"]
+        assert (ann["rank"], ann["score"], ann["band"], ann["hash"]) == (2, 5, None, digest)
+        assert digest in [final["hash"] for final in agent.api.get("/v1/finals")["finals"]]
         assert run("audit", "--url", agent.api.url)["found"] == 0
 
         retries = agent.write("points", history.DUPLICATE, *history.LAST_WRITES)

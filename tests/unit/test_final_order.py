@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
+from agent.boards.final_order import RowOrder
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.export_lines import RowLine
-from agent.service.finals.merging import RowOrder
 from cluster.commands.final_order import MergedOrder
 
 
@@ -69,7 +69,11 @@ def test_shards_certified_under_other_ties_are_accepted(low):
         for shard, order in enumerate(certified):
             names = [f"m{n}-{shard}" for n in range(20)]
             members = [(random.choice(scores), random.randrange(4_000), n, shard) for n in names]
-            members.sort(key=lambda m, order=order: order.place(*m[:3]), reverse=not low)
+            members.sort(
+                key=lambda m, order=order: order.key(*m[:2], m[2].encode()), reverse=not low
+            )
             parts.append(ranked(members, order))
-        rows = merge(*parts, key=lambda m, order=merged: order.place(*m[:3]), reverse=not low)
+        rows = merge(
+            *parts, key=lambda m, order=merged: order.key(*m[:2], m[2].encode()), reverse=not low
+        )
         check((rank, name, s, ms, *rest) for s, ms, name, *rest, rank in ranked(rows, merged))

@@ -7,14 +7,17 @@ memory.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
+from msgspec import UNSET
 
-from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
+from agent.boards.final_order import RowOrder, SortKey
+from agent.boards.final_rewards import Rewards, unranked_places
+from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate
 from agent.errors import Malformed
 from agent.finals.export_lines import (
@@ -23,18 +26,19 @@ from agent.finals.export_lines import (
     HeaderLine,
     RowLine,
     line_of,
-    lines_of_rows,
+    line_of_row,
 )
 from agent.finals.signing import Signer, name_of_key
 from agent.service.answers import answer_from
 from agent.service.dispatch import Context, Request, action, run_in
 from agent.service.finals.certificates import certificate_answer
-from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version, read_rows
-from agent.service.finals.merging import RowOrder, find_merged
+from agent.service.finals.copy_reads import read_copy, rewards_of
+from agent.service.finals.groups import MergedPlaces, places_in_copy
+from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
+from agent.service.finals.merging import MergedFinal, find_merged
 from agent.service.services import Services
 from agent.shards import ring_name
-from agent.store.finals import chunk_of
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.final_copy import CopyReader
 
 
 class KeyAnswer(msgspec.Struct):
@@ -53,10 +57,14 @@ class KeysAnswer(msgspec.Struct):
 
 
 class ExportFinal(VersionRequest):
-    """An export from row `offset` on. It always runs to the last row, so `limit` must be unset."""
+    """An export from row `offset` on. It always runs to the last row, and has every group.
+
+    `limit` and `group` must be unset.
+    """
 
     offset: int = 0
     limit: int | None = None
+    group: str | None = None
 
 
 class Export(NamedTuple):
@@ -85,6 +93,12 @@ _row_lines = msgspec.json.Decoder(RowLine).decode_lines
 async def export_final(context: Context, request: ExportFinal) -> Export:
     """Export the final standings of one shard or of all."""
     services, shard = context.services, request.shard
+    for field in ("limit", "group"):
+        if getattr(request, field) is not None:
+            raise Malformed(
+                f"{field}: cannot be combined with format=jsonl",
+                hint="an export always contains all rows",
+            )
     if shard is None and services.shards.count > 1:
         return await _export_merged(context, request)
     if shard is not None and shard != services.shards.own:
@@ -96,7 +110,7 @@ async def export_final(context: Context, request: ExportFinal) -> Export:
     tag, copy = await find_version(services, request)
     if copy is None:
         return Export(tag)
-    return _signed(services, *_read_copy(services, request, *copy), request.offset)
+    return _signed(services, *await _read_copy(services, request, *copy), request.offset)
 
 
 @action("read")
@@ -105,27 +119,54 @@ async def read_export_chunk(context: Context, request: ExportFinal) -> ExportChu
     tag, copy = await find_version(context.services, request)
     if copy is None:
         return ExportChunk(tag)
-    header, chunks = _read_copy(context.services, request, *copy)
+    header, chunks = await _read_copy(context.services, request, *copy)
     async with aclosing(chunks):
         return ExportChunk(tag, header, await anext(chunks, b""))
 
 
-def _read_copy(
+async def _read_copy(
     services: Services, request: ExportFinal, requested: RequestedFinal, certificate: Certificate
 ) -> tuple[bytes, AsyncGenerator[bytes, None]]:
     """Return the header line of this shard's copy, and its row lines in chunks."""
-    if request.limit is not None:
-        raise Malformed(
-            "limit: cannot be combined with format=jsonl", hint="an export always contains all rows"
+    copy, is_whole = requested.held[certificate.hash], services.shards.count == 1
+    rewards = await rewards_of(services, copy)
+    header = _header(ring_name(services.config.ring.name), requested, certificate)
+    if rewards is not None:
+        shard = UNSET if is_whole else services.shards.own
+        header = msgspec.structs.replace(header, rewards=rewards, shard=shard)
+        if rewards.groups and is_whole:  # a failure after the first line would abort the stream
+            await read_copy(services, copy, lambda reader: reader.index)
+
+    def lines(rows: range, reader: CopyReader) -> bytes:
+        return b"".join(
+            line_of(_row_line(reader, number, certificate, rewards, is_whole=is_whole)) + b"\n"
+            for number in rows
         )
 
     async def chunks() -> AsyncGenerator[bytes, None]:
-        for number in _chunk_numbers(request.offset, certificate.members):
-            erased, final = services.queue.state.erased.closed, (requested.space, certificate)
-            read = partial(_lines, final=final, number=number, offset=request.offset, erased=erased)
-            yield await read_rows(services, requested, certificate, read)
+        for number in _chunk_numbers(request.offset, copy.members):
+            rows = range(copy.members)[
+                max(request.offset, number * CHUNK_ROWS) : (number + 1) * CHUNK_ROWS
+            ]
+            yield await read_copy(services, copy, partial(lines, rows))
 
-    return line_of(_header(ring_name(services.config.ring.name), requested, certificate)), chunks()
+    return line_of(header), chunks()
+
+
+def _row_line(
+    reader: CopyReader,
+    number: int,
+    certificate: Certificate,
+    rewards: Rewards | None,
+    *,
+    is_whole: bool,
+) -> RowLine:
+    row, score_format = reader.row(number), certificate.score_format
+    if rewards is None:
+        return line_of_row(row, number, score_format)
+    band = rewards.band(row.rank, certificate.members) if is_whole else UNSET
+    places = places_in_copy(reader, row, rewards) if is_whole else unranked_places(row.groups)
+    return line_of_row(row, number, score_format, band, places if rewards.groups else UNSET)
 
 
 def _signed(services: Services, header: bytes, chunks: AsyncIterator[bytes], offset: int) -> Export:
@@ -172,14 +213,14 @@ async def _export_merged(context: Context, request: ExportFinal) -> Export:
     tag, merged = await find_merged(context.services, request)
     if merged is None:
         return Export(tag)
-    (certificate, parts, hashes), order = merged.whole, merged.order
+    certificate, parts, hashes = merged.whole
     firsts: dict[int, ExportChunk] = {}
     for shard, part in enumerate(parts):
         if part is not None:
             pinned = ExportFinal(
                 board=request.board,
-                window=request.window,
-                generation=merged.generation,
+                window=merged.name.window,
+                generation=merged.name.generation,
                 version=part.version,
                 expected=frozenset({part.hash}),
             )
@@ -191,6 +232,9 @@ async def _export_merged(context: Context, request: ExportFinal) -> Export:
         members=certificate.members,
         certificate=answer_from(CertificateLine, certificate),
         shards=hashes,
+        rewards=merged.rewards or UNSET,
+        shard_rewards=_shard_rewards(merged) or UNSET,
+        shard=UNSET,
     )
 
     async def rows_of(shard: int) -> AsyncIterator[RowLine]:
@@ -198,17 +242,44 @@ async def _export_merged(context: Context, request: ExportFinal) -> Export:
             for row in _row_lines(lines):
                 yield row
 
+    rewards = merged.rewards
+    places = None if rewards is None else MergedPlaces(context.services, merged.copies, rewards)
+
+    async def lines_of(rows: list[RowLine]) -> bytes:
+        if rewards is not None and places is not None:
+            await places.load_groups(row.groups for row in rows)
+            rows = [
+                msgspec.structs.replace(
+                    row,
+                    band=rewards.band(row.rank, certificate.members),
+                    groups=places.next(row.groups, row.rank),
+                )
+                for row in rows
+            ]
+        return b"".join(line_of(row) + b"\n" for row in rows if row.row >= request.offset)
+
     async def chunks() -> AsyncIterator[bytes]:
-        lines: list[bytes] = []
-        async for row in _merged_rows({shard: rows_of(shard) for shard in firsts}, order):
-            if row.row >= request.offset:
-                lines.append(line_of(row) + b"\n")
-            if len(lines) == CHUNK_ROWS:
-                yield b"".join(lines)
-                lines.clear()
-        yield b"".join(lines)
+        rows: list[RowLine] = []
+        async for row in _merged_rows({shard: rows_of(shard) for shard in firsts}, merged.order):
+            rows.append(row)
+            if len(rows) == CHUNK_ROWS:
+                if lines := await lines_of(rows):
+                    yield lines
+                rows = []
+        yield await lines_of(rows)
 
     return _signed(context.services, line_of(header), chunks(), request.offset)
+
+
+def _shard_rewards(final: MergedFinal) -> list[Rewards | None] | None:
+    """The rewards in each shard's hash, unless those are all the ones that apply."""
+    rewards = [
+        shard.rewards.get(part.version) if part is not None and hash_ else final.rewards
+        for shard, part, hash_ in zip(
+            final.shards, final.whole.parts, final.whole.hashes, strict=True
+        )
+    ]
+    return rewards if any(each != final.rewards for each in rewards) else None
 
 
 async def _merged_rows(
@@ -216,44 +287,25 @@ async def _merged_rows(
 ) -> AsyncIterator[RowLine]:
     """The rows of all shards in the board's order, with their ranks there."""
     heads: dict[int, RowLine] = {}
+    keys: dict[int, SortKey] = {}
 
     async def move(shard: int) -> None:
-        heads.pop(shard, None)
-        if (row := await anext(rows[shard], None)) is not None:
-            heads[shard] = row
-
-    def place(shard: int) -> tuple[int, int, str]:
-        row = heads[shard]
-        return order.place(row.score, row.reached_ms, row.member)
+        if (row := await anext(rows[shard], None)) is None:
+            keys.pop(shard, None)
+            return
+        name = None if row.member is None else row.member.encode()
+        heads[shard], keys[shard] = row, order.key(row.score, row.reached_ms, name, keys.get(shard))
 
     for shard in rows:
         await move(shard)
     best, before, number = min if order.encoding.low else max, None, 0
-    while heads:
-        shard = best(heads, key=place)
+    while keys:
+        shard = best(keys, key=keys.__getitem__)
         row = heads[shard]
         rank = order.rank(before, row.score, number)
         yield msgspec.structs.replace(row, row=number, rank=rank, shard=shard, shard_rank=row.rank)
         before, number = (row.score, rank), number + 1
         await move(shard)
-
-
-def _lines(
-    snapshot: SqliteSnapshot,
-    final: tuple[bytes, Certificate],
-    number: int,
-    offset: int,
-    erased: Callable[[bytes], bool],
-) -> bytes:
-    """The lines of one chunk of a copy (its space and certificate), from row `offset` on."""
-    space, certificate = final
-    chunk = chunk_of(snapshot, space, certificate.hash, number)
-    if chunk is None:
-        raise ValueError(f"chunk {number} of the final standings is no longer stored on this agent")
-    first = max(offset, number * CHUNK_ROWS)
-    rows = unpack_chunk(chunk)[first - number * CHUNK_ROWS :]
-    shown = (row.erased() if row.member is not None and erased(row.member) else row for row in rows)
-    return lines_of_rows(shown, first, certificate.score_format)
 
 
 def _header(ring: str, requested: RequestedFinal, certificate: Certificate) -> HeaderLine:

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import chain
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate
@@ -17,26 +18,30 @@ from agent.finals.standings import LATE_SHOWN_MAX, Pace
 from agent.limits import PAGE_DEFAULT
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Coordinated, action, from_first_row, run_in
+from agent.service.finals.copy_reads import read_copy
 from agent.service.finals.lookup import (
     FinalRequest,
     certificate_of,
     check_held,
     find_final,
     name_of_final,
-    read_rows,
 )
 from agent.service.finals.shards import finals_of_shards, whole_final
-from agent.store.finals import rows_of
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.final_copy import CopyReader
 
 
 class LateEntry(msgspec.Struct):
-    """A member whose live and final scores differ. A missing score is null."""
+    """A member whose live and final scores or groups differ. A missing score is null.
+
+    final_groups, live_groups: its value in each grouping; present only if they differ.
+    """
 
     member: str
     final_score: Score | None
     live_score: Score | None
     reached_at: str | None
+    final_groups: dict[str, str] | UnsetType = UNSET
+    live_groups: dict[str, str] | UnsetType = UNSET
 
 
 class BannedEntry(msgspec.Struct):
@@ -119,11 +124,8 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
     hides = partial(state.bans.hides, board=board)
     count, banned = 0, list[BannedEntry]()
     if state.bans.hidden_sum(board):
-        count, banned = await read_rows(
-            services,
-            requested,
-            certificate,
-            lambda snapshot: _banned(snapshot, requested.space, certificate, hides),
+        count, banned = await read_copy(
+            services, requested.held[certificate.hash], partial(_banned, certificate, hides)
         )
     late = services.certifier.late_of(requested.space)
     offset, limit = request.offset, request.limit
@@ -144,6 +146,8 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
                 final_score=certificate.score_format.show_optional(member.final_score),
                 live_score=certificate.score_format.show_optional(member.live_score),
                 reached_at=time_text(member.reached_ms),
+                final_groups=UNSET if member.groups is None else member.groups[0],
+                live_groups=UNSET if member.groups is None else member.groups[1],
             )
             for member in late.shown[offset:end]
             if not state.erased.closed(member.member)
@@ -153,11 +157,11 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
 
 
 def _banned(
-    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, hides: Callable[[bytes], bool]
+    certificate: Certificate, hides: Callable[[bytes], bool], reader: CopyReader
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
     count, banned, pace = 0, list[BannedEntry](), Pace()
-    for number, row in enumerate(rows_of(snapshot, space, certificate.hash), 1):
+    for number, row in enumerate(reader.rows(), 1):
         if row.member is not None and hides(row.member):
             count += 1
             if len(banned) < LATE_SHOWN_MAX:

@@ -6,9 +6,10 @@ and not only the spaces of the board's present definition.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Lack, Stage
@@ -23,7 +24,6 @@ from agent.service.services import Services
 from agent.store.finals import Held, final_in, held_of, shapes_said
 from agent.store.snapshot import SqliteSnapshot
 
-Result = TypeVar("Result")
 LACKS = {
     Lack.CLOSE: "has not reported closing the window",
     Lack.SETTLE: "has not confirmed that it has all entries",
@@ -113,9 +113,16 @@ def prefix_of(board: str, generation: int) -> bytes:
 
 
 def name_of_final(services: Services, request: FinalRequest) -> FinalName:
-    """Resolve the request's board and generation, or raise NotFound."""
-    board = board_of(services, request.board)
-    return FinalName(board.name, generation_of(board, request.generation), request.window)
+    """Resolve the request's board and generation, or raise NotFound.
+
+    A window's name becomes its ID here, so that all shards read the same window.
+    """
+    board, window = board_of(services, request.board), request.window
+    generation = generation_of(board, request.generation)
+    if generation == board.generation and board.definition is not None:
+        with suppress(NotFound):  # it may still have a certificate
+            window = board.resolve(window, services.board_now_ms()).id
+    return FinalName(board.name, generation, window)
 
 
 async def find_final(services: Services, request: FinalRequest) -> RequestedFinal:
@@ -214,24 +221,6 @@ def check_held(requested: RequestedFinal, certificate: Certificate) -> None:
         f"{requested.window} is certified, but its rows are still being fetched from peers",
         hint="retry in a second, or use another agent",
     )
-
-
-async def read_rows(
-    services: Services,
-    requested: RequestedFinal,
-    certificate: Certificate,
-    read: Callable[[SqliteSnapshot], Result],
-) -> Result:
-    """Read rows of a final that is here; `busy` if they are damaged: they are fetched again."""
-    try:
-        return await services.readers.read(read)
-    except ValueError as error:
-        services.certifier.fetch_again(requested.held[certificate.hash])
-        raise Unavailable(
-            "busy",
-            f"{requested.window}: {error}",
-            hint="retry in a second, or use another agent",
-        ) from error
 
 
 def check_match(request: VersionRequest, tag: str, version: int) -> bool:

@@ -6,74 +6,103 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
+from agent.boards.catalog import Catalog
 from agent.boards.definition import shape_of
+from agent.boards.final_order import RowOrder
+from agent.boards.final_rewards import Rewards
 from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.space import decode_space
 from agent.errors import NotFound
-from agent.service.finals.lookup import VersionRequest, check_match, name_of_final
+from agent.service.finals.lookup import FinalName, VersionRequest, check_match, name_of_final
 from agent.service.finals.shards import (
     ShardFinal,
     Whole,
     finals_of_shards,
-    gained_region,
+    has_conflict,
+    rewards_of_rows,
     whole_final,
 )
 from agent.service.services import Services
+from agent.store.finals import Held
 
-
-class RowOrder(NamedTuple):
-    """The order of a board's rows, by its encoding of scores."""
-
-    encoding: ScoreEncoding
-
-    def place(self, score: int, reached_ms: int | None, member: str | None) -> tuple[int, int, str]:
-        """By what a row is ordered: the least is the best where lower scores are better."""
-        tie = self.encoding.composite(0, reached_ms or 0)
-        return score, tie, member or ""
-
-    def rank(self, before: tuple[int, int] | None, score: int, number: int) -> int:
-        """The rank of row `number`, counted from 0, behind one with this (score, rank)."""
-        tied = self.encoding.ties == "shared" and before is not None and before[0] == score
-        return before[1] if before is not None and tied else number + 1
+_UNMERGED = ScoreEncoding("member", False, 0, 0, 1)  # a single shard's rows are never compared
 
 
 class MergedFinal(NamedTuple):
     """One version of the final standings of all shards.
 
-    generation: use it for later reads, so that a concurrent reset cannot change the window.
+    name: use it for later reads, so that a concurrent reset cannot change the window.
+    copies: by shard; None for one that is proven empty.
+    rewards: if the shards' differ, those of the first shard that has any.
     has_conflict: whether the shards' certificates contradict each other.
+    is_settled: whether it stays current as long as `catalog` and the shards' certificates do.
     """
 
-    generation: int
+    name: FinalName
+    space: bytes
     shards: list[ShardFinal]
     whole: Whole
+    copies: list[Held | None]
     order: RowOrder
+    rewards: Rewards | None
     has_conflict: bool
+    catalog: Catalog
+    is_settled: bool
 
 
 async def find_merged(
     services: Services, request: VersionRequest
 ) -> tuple[str, MergedFinal | None]:
     """Return the combined hash of a version, and its parts unless the caller has it cached."""
-    name = name_of_final(services, request)
+    final = await merged_final(services, name_of_final(services, request), request.version)
+    certificate = final.whole.certificate
+    is_cached = check_match(request, certificate.hash, certificate.version)
+    return certificate.hash, None if is_cached else final
+
+
+async def merged_final(services: Services, name: FinalName, version: int | None) -> MergedFinal:
+    """Find a version whose rows all shards hold, by default the current one; or raise why not."""
+    catalog = services.queue.state.catalog
     (shards,) = await finals_of_shards(services, [name])
-    whole = whole_final(name, shards, request.version)
-    tag = whole.certificate.hash
-    if check_match(request, tag, whole.certificate.version):
-        return tag, None
+    whole = whole_final(name, shards, version)
+    for shard, part in zip(shards, whole.parts, strict=True):
+        if part is not None and part.version in shard.unreadable:
+            raise shard.unreadable[part.version].error()
     space = next(each.space for each in shards if each.certificates)
-    orders = {part.order for part in whole.parts if part and part.members and part.order}
-    has_conflict = len(orders) > 1 or gained_region(shards, whole)
-    if has_conflict and request.version is None:
+    is_conflict = has_conflict(shards, whole)
+    if is_conflict and version is None:
         services.certifier.report_shard_conflict(space)
-    order = RowOrder(_encoding_of(services, whole, space))
-    return tag, MergedFinal(name.generation, shards, whole, order, has_conflict)
+    is_newest = whole.certificate.version == max(shard.version for shard in shards)
+    return MergedFinal(
+        name=name,
+        space=space,
+        shards=shards,
+        whole=whole,
+        copies=[
+            None if part is None else Held(space, bytes.fromhex(part.hash), part.members)
+            for part in whole.parts
+        ],
+        order=RowOrder(_encoding_of(services, whole, space) if len(shards) > 1 else _UNMERGED),
+        rewards=next(filter(None, rewards_of_rows(shards, whole)), None),
+        has_conflict=is_conflict,
+        catalog=catalog,
+        is_settled=is_newest and not _is_superseded(services, name, space),
+    )
+
+
+def _is_superseded(services: Services, name: FinalName, space: bytes) -> bool:
+    """Whether the board now has this window in another shape, which may be certified later."""
+    board = services.queue.state.catalog.find(name.board)
+    if board is None or board.definition is None or board.generation != name.generation:
+        return False
+    prefixes = [each.prefix for each in board.counted if each.series.window(name.window)]
+    return bool(prefixes) and not space.startswith(tuple(prefixes))
 
 
 def _encoding_of(services: Services, whole: Whole, space: bytes) -> ScoreEncoding:
     """The order of the rows: from a certificate, or else from a definition of the same shape."""
-    for part in whole.parts:
-        if part is not None and part.order is not UNSET:
+    for part in sorted(filter(None, whole.parts), key=lambda part: not part.members):
+        if part.order is not UNSET:
             return ScoreEncoding(*part.order)
     decoded = decode_space(space)
     assert decoded is not None

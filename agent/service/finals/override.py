@@ -15,7 +15,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
-from agent.boards.finals import certifiable, override_body
+from agent.boards.finals import certifiable, override_body, rewards_in
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, Indefinite, NotFound, OutOfRange, Refused, Unavailable
@@ -34,6 +34,7 @@ from agent.service.dispatch import (
     run_in,
     run_in_all,
 )
+from agent.service.finals.copy_reads import rewards_of
 from agent.service.finals.lookup import (
     LACKS,
     FinalRequest,
@@ -211,6 +212,10 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     longest = (plan.version,) * count if count > 1 else ()
     override_body(override.without, override.reason, override.by, longest)  # also in a dry run
     answer = _answer(services, requested, override, members, dry_run=dry_run)
+    if await _changes_rewards(services, requested):
+        answer.says.append(
+            f"the board's bands or groupings have changed; version {plan.version} uses the new ones"
+        )
     try:
         if not plan.is_checked:
             _check(services, requested, override.without, members, options)
@@ -224,6 +229,18 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     else:
         await services.queue.submit(override)
     return answer
+
+
+async def _changes_rewards(services: Services, requested: RequestedFinal) -> bool:
+    """Whether a new version would have other rewards than the current one."""
+    certificate, placed = requested.final.in_force, requested.placed
+    if certificate is None or placed is None or certificate.hash not in requested.held:
+        return False
+    try:
+        certified = await rewards_of(services, requested.held[certificate.hash])
+    except Unavailable:  # its rows are corrupt, which a revision repairs
+        return False
+    return certified != rewards_in(placed.definition)
 
 
 async def _named(services: Services, without: list[str]) -> tuple[str, ...]:

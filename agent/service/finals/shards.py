@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from agent.boards.final_rewards import Rewards
 from agent.boards.final_rows import hash_of_shards
-from agent.errors import NotFound
+from agent.errors import NotFound, Refused
+from agent.finals.changes import Revision
 from agent.finals.emptiness import EmptyQuery, unproven_agents
 from agent.finals.steps import gets_final, is_closed
 from agent.region.shard_client import Failure, ShardCall
@@ -24,9 +26,13 @@ from agent.service.finals.certificates import (
     merged_certificate,
     pending_of,
 )
-from agent.service.finals.lookup import FinalName, find_named, not_certified
+from agent.service.finals.copy_reads import rewards_of
+from agent.service.finals.lookup import FinalName, check_held, find_named, not_certified
 from agent.service.services import Services
 from agent.store.finals import final_in
+
+Request = TypeVar("Request")
+Result = TypeVar("Result")
 
 
 class ShardFinal(msgspec.Struct):
@@ -41,6 +47,9 @@ class ShardFinal(msgspec.Struct):
     problem: why there is no certificate.
     is_voted: whether version 0 was proposed as a vote, which even an empty shard may cast.
     is_empty: whether the shard is proven to have no entries in the whole ring.
+    conflict: whether its own certificates contradict each other.
+    rewards: by version, if it has any. unreadable: by version, why its rows cannot be read.
+    revision: of the shard's certificates before they were read.
     """
 
     space: bytes = b""
@@ -56,6 +65,10 @@ class ShardFinal(msgspec.Struct):
     problem: Failure | None = None
     is_empty: bool = False
     is_voted: bool = False
+    conflict: bool = False
+    rewards: dict[int, Rewards] = {}
+    unreadable: dict[int, Failure] = {}
+    revision: Revision | None = None
 
     @property
     def version(self) -> int:
@@ -88,27 +101,49 @@ SHARD_EMPTY: ShardCall[list[EmptyQuery], list[bool]]
 SHARD_EMPTY = ShardCall("empty", list[EmptyQuery], list[bool])
 
 
+async def ask_shard(
+    services: Services, shard: int, call: ShardCall[Request, Result], request: Request
+) -> Result:
+    """Make a call to any shard, including this one. Raises `busy` if it does not respond."""
+    if shard == services.shards.own:
+        return await call.ask_local(services, shard, request)
+    return await call.ask(services.shards, shard, request)
+
+
 @SHARD_FINALS
 async def _describe(services: Services, names: list[FinalName]) -> list[ShardFinal]:
     return [await _describe_one(services, name) for name in names]
 
 
 async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
+    revision = services.certifier.changes.revision
     try:
         requested = await find_named(services, name)
     except NotFound as error:
-        return ShardFinal(problem=Failure.of(error))
+        return ShardFinal(problem=Failure.of(error), revision=revision)
     final, state = requested.final, services.queue.state
     if not gets_final(requested.space, state):
         final = final.ended()
+    certificates = {
+        version: certificate
+        for version, _ in final.certificates
+        if (certificate := final.certificate(version)) is not None
+    }
+    rewards, unreadable = {}, {}
+    for version, certificate in certificates.items():
+        try:
+            check_held(requested, certificate)
+            if certified := await rewards_of(services, requested.held[certificate.hash]):
+                rewards[version] = certified
+        except Refused as error:
+            unreadable[version] = Failure.of(error)
     return ShardFinal(
         space=requested.space,
         has_entries=not requested.empty,
         is_closed=is_closed(requested.space, state.agent, state),
         certificates={
             version: certificate_answer(final, certificate)
-            for version, _ in final.certificates
-            if (certificate := final.certificate(version)) is not None
+            for version, certificate in certificates.items()
         },
         started=[(each.version, each.versions) for each in final.overrides.values()],
         is_upgraded=not state.ring.agents_lacking(features.SHARD_FINALS),
@@ -118,6 +153,10 @@ async def _describe_one(services: Services, name: FinalName) -> ShardFinal:
         pending=pending_of(state, requested.space, final),
         problem=None if final.certificates else Failure.of(not_certified(services, requested)),
         is_voted=(first := final.certificate(0)) is not None and first.absent is not None,
+        conflict=final.conflict,
+        rewards=rewards,
+        unreadable=unreadable,
+        revision=revision,
     )
 
 
@@ -152,14 +191,10 @@ async def finals_of_shards(
     services: Services, names: Sequence[FinalName]
 ) -> list[list[ShardFinal]]:
     """For each window, what every shard knows of it. Raises `busy` if a shard does not respond."""
-    shards = services.shards
-
-    async def describe(shard: int) -> list[ShardFinal]:
-        if shard == shards.own:
-            return await _describe(services, list(names))
-        return await SHARD_FINALS.ask(shards, shard, list(names))
-
-    by_shard = await asyncio.gather(*map(describe, range(shards.count)))
+    shards = range(services.shards.count)
+    by_shard = await asyncio.gather(
+        *(ask_shard(services, shard, SHARD_FINALS, list(names)) for shard in shards)
+    )
     windows = [list(parts) for parts in zip(*by_shard, strict=True)]
 
     async def prove(shard: int) -> None:
@@ -171,14 +206,11 @@ async def finals_of_shards(
         if not unknown:
             return
         queries = [query for _, query in unknown]
-        if shard == shards.own:
-            results = await _are_empty(services, queries)
-        else:
-            results = await SHARD_EMPTY.ask(shards, shard, queries)
+        results = await ask_shard(services, shard, SHARD_EMPTY, queries)
         for (part, _), is_empty in zip(unknown, results, strict=True):
             part.is_empty = is_empty
 
-    await asyncio.gather(*map(prove, range(shards.count)))
+    await asyncio.gather(*map(prove, shards))
     return windows
 
 
@@ -204,11 +236,31 @@ def whole_versions(parts: Sequence[ShardFinal]) -> dict[int, Whole]:
         if all(each or part.is_empty for each, part in zip(chosen, parts, strict=True)):
             hashes = list(map(_hash_of, parts, chosen))
             combined = hash_of_shards(bytes.fromhex(each) if each else None for each in hashes)
-            wholes[version] = Whole(merged_certificate(chosen, combined), chosen, hashes)
+            only = chosen[0] if len(parts) == 1 else None
+            wholes[version] = Whole(only or merged_certificate(chosen, combined), chosen, hashes)
     return wholes
 
 
-def gained_region(parts: Sequence[ShardFinal], whole: Whole) -> bool:
+def rewards_of_rows(parts: Sequence[ShardFinal], whole: Whole) -> list[Rewards | None]:
+    """The rewards of each shard that has rows, or of all certified shards if none has any."""
+    return [
+        part.rewards.get(certificate.version)
+        for part, certificate in zip(parts, whole.parts, strict=True)
+        if certificate is not None
+        and (certificate.members or not whole.certificate.members)
+        and certificate.version not in part.unreadable
+    ]
+
+
+def has_conflict(parts: Sequence[ShardFinal], whole: Whole) -> bool:
+    """Whether the shards were certified with different orders, bands, groupings or regions."""
+    orders = {part.order for part in whole.parts if part and part.members and part.order}
+    rewards = rewards_of_rows(parts, whole)
+    differ = len(orders) > 1 or any(each != rewards[0] for each in rewards)
+    return differ or _gained_region(parts, whole)
+
+
+def _gained_region(parts: Sequence[ShardFinal], whole: Whole) -> bool:
     """Whether a shard was certified with a region that an earlier shard did not know.
 
     It may have been proven empty before that region joined, and the combined hash has changed.

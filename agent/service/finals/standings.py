@@ -9,15 +9,18 @@ from itertools import chain
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_rows import CHUNK_ROWS, FinalRow, unpack_chunk
-from agent.boards.finals import Certificate
-from agent.boards.score_format import INTEGERS, ScoreFormat
-from agent.entry import Score, time_ms
+from agent.boards.final_order import RowOrder, SortKey
+from agent.boards.final_rewards import Group, GroupPlace, Rewards, group_of, unranked_places
+from agent.boards.final_rows import FinalRow
+from agent.boards.finals import Certificate, Order, order_of
+from agent.boards.score_encoding import ScoreEncoding
+from agent.boards.score_format import ScoreFormat
+from agent.entry import Score
 from agent.finals.export_lines import name_of_row
-from agent.limits import PAGE_DEFAULT, TIME_MS_MAX
+from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.replica.state import State
 from agent.service.answers import time_text
-from agent.service.dispatch import Context, Coordinated, action, from_first_row, run_in
+from agent.service.dispatch import Context, Coordinated, action, run_in
 from agent.service.finals.certificates import (
     CertificateAnswer,
     PendingFinal,
@@ -25,19 +28,14 @@ from agent.service.finals.certificates import (
     history_of,
     pending_of,
 )
-from agent.service.finals.lookup import (
-    RequestedFinal,
-    VersionRequest,
-    find_version,
-    read_rows,
-)
+from agent.service.finals.copy_reads import read_copy, rewards_of
+from agent.service.finals.groups import MergedPlaces, places_in_copy, requested_group
+from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
 from agent.service.finals.merging import MergedFinal, find_merged
-from agent.service.finals.shards import (
-    whole_versions,
-)
+from agent.service.finals.seeking import count_outranking, seek
+from agent.service.finals.shards import whole_versions
 from agent.service.services import Services
-from agent.store.finals import chunk_of
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.final_copy import CopyReader
 
 
 class FinalEntry(msgspec.Struct):
@@ -45,6 +43,8 @@ class FinalEntry(msgspec.Struct):
 
     member: null if the member was erased, in which case `member_digest` is present.
     banned: present and true if the member is currently banned. The certified row does not change.
+    band: present if the board, or the requested grouping, had bands; null if none applies.
+    groups: its place in each of its groups. Present on overall pages of a board with groupings.
     """
 
     rank: int
@@ -53,6 +53,8 @@ class FinalEntry(msgspec.Struct):
     reached_at: str | None
     banned: bool | UnsetType = UNSET
     member_digest: str | UnsetType = UNSET
+    band: str | UnsetType | None = UNSET
+    groups: dict[str, GroupPlace] | UnsetType = UNSET
 
 
 class FinalAnswer(msgspec.Struct):
@@ -64,7 +66,8 @@ class FinalAnswer(msgspec.Struct):
     conflict: the newest version has differing certificates, or lacks the entries of an agent that
         was omitted without an override.
     late: the number of members whose live score differs from the current final standings.
-    total: the number of rows.
+    total: the number of rows, in `group` if one was requested. Ranks are then within that group.
+    rewards: present if the board had bands or groupings.
     """
 
     board: str
@@ -78,66 +81,98 @@ class FinalAnswer(msgspec.Struct):
     offset: int
     total: int
     entries: list[FinalEntry]
+    group: str | UnsetType = UNSET
+    rewards: Rewards | UnsetType = UNSET
 
 
 class ShowFinal(VersionRequest):
-    """A page of final standings."""
+    """A page of final standings, optionally of one group. Only a coordinator sets `order`."""
 
     offset: int = 0
     limit: int | None = None
+    group: str | None = None
+    order: Order | None = None
 
 
 class FinalPage(msgspec.Struct):
-    """The hash of the final standings, and the page unless the caller has it cached."""
+    """The hash of the final standings, and the page unless the caller has it cached.
+
+    keys: if the request has an `order`, the sort key of each row.
+    """
 
     hash: str
     page: FinalAnswer | None = None
+    keys: list[SortKey] = []
+
+
+def _group_of(request: ShowFinal, rewards: Rewards | None, window: str) -> Group | None:
+    name, value = requested_group(request.group, rewards, window, needs_value=True)
+    return None if name is None or value is None else (name, value)
 
 
 async def _merge_shards(context: Context, request: ShowFinal) -> FinalPage:
     """Read a page over all shards, in the order that was frozen."""
-    tag, merged = await find_merged(context.services, request)
-    if merged is None:
+    tag, final = await find_merged(context.services, request)
+    if final is None:
         return FinalPage(tag)
-    leading = from_first_row(request)
+    services, rewards, limit = context.services, final.rewards, request.limit or PAGE_DEFAULT
+    group = _group_of(request, rewards, final.name.window)
+    skipped = [0] * len(final.copies)
+    if request.offset + limit > PAGE_MEMBERS_MAX:
+        skipped = await seek(services, final, group, request.offset)
+    surplus = request.offset - sum(skipped)
 
-    async def page_of(shard: int, part: CertificateAnswer) -> FinalAnswer:
+    async def page_of(shard: int, part: CertificateAnswer) -> FinalPage:
         pinned = msgspec.structs.replace(
-            leading,
-            generation=merged.generation,
+            request,
+            offset=skipped[shard],
+            limit=surplus + limit,  # any one shard may hold all rows up to the end of the page
+            generation=final.name.generation,
+            window=final.name.window,
             version=part.version,
             expected=frozenset({part.hash}),
             cached=frozenset(),
+            order=order_of(final.order.encoding),
         )
-        result: FinalPage = await run_in(context, shard, show_final, pinned)
-        assert result.page is not None, "nothing is cached"
-        return result.page
+        return await run_in(context, shard, show_final, pinned)
 
-    pages = await asyncio.gather(
-        *(page_of(shard, part) for shard, part in enumerate(merged.whole.parts) if part)
+    results = await asyncio.gather(
+        *(page_of(shard, part) for shard, part in enumerate(final.whole.parts) if part)
     )
-    return FinalPage(tag, _merge_pages(request, merged, pages))
-
-
-def _merge_pages(
-    request: ShowFinal, final: MergedFinal, pages: Sequence[FinalAnswer]
-) -> FinalAnswer:
-    shards, order, certificate = final.shards, final.order, final.whole.certificate
-    offset = request.offset
-    stored = (certificate.score_format or INTEGERS).stored
-
-    def place(row: FinalEntry) -> tuple[int, int, str]:
-        at_ms = None if row.reached_at is None else time_ms(row.reached_at, TIME_MS_MAX)
-        return order.place(stored(row.score), at_ms, row.member)
-
-    rows = sorted(
-        chain(*(part.entries for part in pages)), key=place, reverse=not order.encoding.low
-    )
-    before: tuple[int, int] | None = None
-    for at, row in enumerate(rows):
-        score = stored(row.score)
-        row.rank = order.rank(before, score, at)
+    answer = _merge_pages(final, [each.page for each in results if each.page is not None])
+    keyed = _sorted_rows(final.order, results)[: surplus + limit]
+    outranking = skipped
+    if keyed and any(skipped) and final.order.encoding.ties == "shared":
+        outranking = await count_outranking(services, final, group, keyed[0][0])
+    before = (keyed[0][0][0], 1 + sum(outranking)) if keyed else None
+    for number, ((score, _, _), row) in enumerate(keyed, sum(skipped)):
+        row.rank = final.order.rank(before, score, number)
         before = score, row.rank
+    rows = [row for _, row in keyed]
+    if rewards is not None:
+        places = MergedPlaces(services, final.copies, rewards, skipped, outranking)
+        await places.load_groups(row.groups for row in rows)
+        for row in rows:
+            row.band = rewards.band(row.rank, answer.total, None if group is None else group[0])
+            row.groups = places.next(row.groups, row.rank) if group is None else UNSET
+    answer.offset, answer.entries = request.offset, rows[surplus:]
+    return FinalPage(tag, answer)
+
+
+def _sorted_rows(order: RowOrder, results: Sequence[FinalPage]) -> list[tuple[SortKey, FinalEntry]]:
+    """The rows of all shards with their keys, best first. Equal keys keep their order."""
+    pairs = (
+        pair
+        for result in results
+        if result.page is not None
+        for pair in zip(result.keys, result.page.entries, strict=True)
+    )
+    return sorted(pairs, key=lambda pair: pair[0], reverse=not order.encoding.low)
+
+
+def _merge_pages(final: MergedFinal, pages: Sequence[FinalAnswer]) -> FinalAnswer:
+    """Combine everything but the rows."""
+    shards, certificate = final.shards, final.whole.certificate
     pending = [each.pending for each in shards if each.pending is not None]
     if pending:
         pending[0].waits_for = sorted({*chain(*(each.waits_for for each in pending))})
@@ -152,9 +187,8 @@ def _merge_pages(
         pending=pending[0] if pending else None,
         conflict=final.has_conflict or any(part.conflict for part in pages),
         late=sum(part.late for part in pages),
-        offset=offset,
-        total=certificate.members,
-        entries=rows[offset : offset + (request.limit or PAGE_DEFAULT)],
+        total=sum(part.total for part in pages),
+        rewards=final.rewards or UNSET,
     )
 
 
@@ -162,23 +196,48 @@ def _merge_pages(
 async def show_final(context: Context, request: ShowFinal) -> FinalPage:
     """Get a page of a window's final standings, or export them as signed JSON Lines."""
     tag, copy = await find_version(context.services, request)
-    return FinalPage(tag, None if copy is None else await _page(context.services, request, *copy))
+    return FinalPage(tag) if copy is None else await _page(context.services, request, *copy)
 
 
 async def _page(
     services: Services, request: ShowFinal, requested: RequestedFinal, certificate: Certificate
-) -> FinalAnswer:
-    offset = request.offset
-    limit = request.limit or PAGE_DEFAULT
-    state = services.queue.state
-    rows = await read_rows(
-        services,
-        requested,
-        certificate,
-        lambda snapshot: _rows(snapshot, requested.space, certificate, offset, limit),
-    )
-    late = services.certifier.late_of(requested.space)
-    return FinalAnswer(
+) -> FinalPage:
+    """Read a page of this shard. One of several shards knows neither bands nor group ranks."""
+    offset, limit = request.offset, request.limit or PAGE_DEFAULT
+    state, copy = services.queue.state, requested.held[certificate.hash]
+    rewards, is_whole = await rewards_of(services, copy), services.shards.count == 1
+    if request.order is None:
+        group = _group_of(request, rewards, requested.window)
+    else:  # checked by the coordinator; in a conflict, this shard may lack the grouping
+        group = None if request.group is None else group_of(request.group)
+
+    def read(reader: CopyReader) -> tuple[int, list[FinalEntry], list[SortKey]]:
+        total = copy.members if group is None else reader.index.size(group)
+        numbers: Sequence[int] = range(offset, min(offset + limit, total))
+        if group is not None:
+            numbers = reader.index.rows(group, offset, limit)
+        order = None if request.order is None else RowOrder(ScoreEncoding(*request.order))
+        entries, keys = [], []
+        for number in numbers:
+            row = reader.row(number)
+            entry = _entry(state, requested.board.name, row, certificate.score_format)
+            if group is not None:
+                entry.rank = reader.rank_in(group, row)
+            elif rewards is not None and rewards.groups:
+                entry.groups = (
+                    places_in_copy(reader, row, rewards)
+                    if is_whole
+                    else unranked_places(row.groups)
+                )
+            if rewards is not None and is_whole:
+                entry.band = rewards.band(entry.rank, total, None if group is None else group[0])
+            entries.append(entry)
+            if order is not None:
+                keys.append(reader.sort_key(number, order))
+        return total, entries, keys
+
+    total, entries, keys = await read_copy(services, copy, read)
+    answer = FinalAnswer(
         board=requested.board.name,
         generation=requested.generation,
         window=requested.window,
@@ -186,32 +245,17 @@ async def _page(
         history=history_of(requested.final, certificate),
         pending=pending_of(state, requested.space, requested.final),
         conflict=requested.final.conflict,
-        late=late.members,
+        late=services.certifier.late_of(requested.space).members,
         offset=offset,
-        total=certificate.members,
-        entries=[
-            _entry(state, requested.board.name, row, certificate.score_format) for row in rows
-        ],
+        total=total,
+        entries=entries,
+        group=request.group or UNSET,
+        rewards=rewards or UNSET,
     )
-
-
-def _rows(
-    snapshot: SqliteSnapshot, space: bytes, certificate: Certificate, offset: int, limit: int
-) -> list[FinalRow]:
-    rows: list[FinalRow] = []
-    last = min(offset + limit, certificate.members)
-    for number in range(offset // CHUNK_ROWS, -(-last // CHUNK_ROWS)):
-        chunk = chunk_of(snapshot, space, certificate.hash, number)
-        if chunk is None:
-            break
-        begin = number * CHUNK_ROWS
-        rows += unpack_chunk(chunk)[max(0, offset - begin) : last - begin]
-    return rows
+    return FinalPage(certificate.hash.hex(), answer, keys)
 
 
 def _entry(state: State, board: str, row: FinalRow, score_format: ScoreFormat) -> FinalEntry:
-    if row.member is not None and state.erased.closed(row.member):
-        row = row.erased()  # the file follows in a moment
     name = name_of_row(row)
     entry = FinalEntry(
         rank=row.rank,

@@ -1,0 +1,43 @@
+"""`tallyring finals` lists certified and revised final standings."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+from cluster.commands.api import Api, api_options
+from cluster.commands.terminal import Table, safe, say, show_table
+
+
+@click.command(epilog="Example: tallyring finals --board trophies")
+@click.option("--board", help="List only this board.")
+@click.option("--cursor", help="Continue after an earlier call. Default: from the beginning.")
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
+@api_options
+def finals(api: Api, board: str | None, cursor: str | None, limit: int) -> None:
+    """List certified and revised final standings, oldest first.
+
+    A cursor never skips an item. In another region it may repeat some, with the same ID.
+    """
+    answer = api.get("/v1/finals", board=board, cursor=cursor, limit=limit)
+    if api.as_json:
+        click.echo(json.dumps(answer, ensure_ascii=False))
+        return
+    table = Table("id", "board", "window", ">version", ">members", "")
+    for final in answer["finals"]:
+        table.add_row(
+            final["id"],
+            safe(final["board"]),
+            safe(final["window"]),
+            str(final["version"]),
+            str(final["members"]),
+            "revised" if not final["current"] else "CONFLICT" if final["conflict"] else "",
+        )
+    if answer["finals"]:
+        show_table(table)
+    else:
+        say("no new final standings")
+    click.echo(f"continue with --cursor {answer['next']}")

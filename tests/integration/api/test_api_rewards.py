@@ -1,0 +1,158 @@
+"""Certified lookups, the feed and exports with rewards on one agent: faults and invalid input."""
+
+import json
+
+import pytest
+
+from agent.store.lock import DATABASE
+from cluster.commands.final_export import ExportError, verify
+from tests.integration.fixtures.api_finals_rig import (
+    CERTIFY,
+    CLOSED,
+    DAY,
+    DAYS,
+    FINAL,
+    certified,
+    certifying_api,
+    final,
+    raw_export,
+    set_clock,
+)
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.file_damage import edit
+from tests.integration.fixtures.rewards_rig import certified_cup
+from tests.waiting import eventually
+
+
+@pytest.fixture
+async def api(tmp_path):
+    async with certifying_api(tmp_path) as running:
+        yield running
+
+
+def index_entries(folder):
+    return edit(folder / DATABASE, "UPDATE final_index SET key = key")
+
+
+async def test_plain_board_is_indexed_by_its_first_lookup_and_has_no_new_fields(api, tmp_path):
+    page = await certified(api, ann=3, bob=9)
+    assert "rewards" not in page
+    assert page["entries"][0].keys() == {"rank", "member", "score", "reached_at"}
+    assert index_entries(tmp_path) == 0
+    ann = (await api.get(f"{FINAL}/ann")).body
+    assert (ann["rank"], ann["total"], ann["score"], ann["band"]) == (2, 2, 3, None)
+    assert index_entries(tmp_path) > 0
+    missing = await api.get(f"{FINAL}/cy")
+    assert (missing.status, missing.code, missing.body["total"]) == (404, "not_ranked", 2)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE final_index SET body = substr(body, 1, length(body) - 1) WHERE key <> x''",
+        "UPDATE final_index SET body = 7",
+        "DELETE FROM final_index WHERE substr(key, 1, 1) = x'6d'",
+    ],
+)
+async def test_corrupt_index_is_rebuilt(api, tmp_path, damage):
+    await certified_cup(api)
+    before = (await api.get(f"{FINAL}/cy?group=team")).body
+    assert (before["rank"], before["band"]) == (2, "down")
+    assert edit(tmp_path / DATABASE, damage) > 0
+    assert (await api.get(f"{FINAL}/cy?group=team")).body == before
+
+
+async def test_corrupt_rows_are_never_reported_as_unranked(api, tmp_path):
+    await certified(api, ann=3)
+    assert edit(tmp_path / DATABASE, "UPDATE final_chunks SET body = x'00'") == 1
+    assert (await api.get(f"{FINAL}/ann")).code == "busy"
+
+
+async def test_revision_announces_and_applies_new_bands(api):
+    await certified_cup(api)
+    patched = await api.call("PATCH", "/v1/boards/b", {"bands": [{"name": "all", "top": 9}]})
+    assert patched.status == 200
+    assert (await api.get(f"{FINAL}/ann")).body["band"] == "gold"
+    revision = await api.post(CERTIFY, {"revise": True})
+    assert any("bands" in sentence for sentence in revision.body["says"])
+    await final(api, version=1)
+    assert (await api.get(f"{FINAL}/ann")).body["band"] == "all"
+    assert (await api.get(f"{FINAL}/ann?version=0")).body["band"] == "gold"
+
+
+async def test_invalid_requests_name_the_field(api):
+    await certified_cup(api)
+    cursor = (await api.get("/v1/finals")).body["next"]
+    for path, field in (
+        (f"{FINAL}?group=team", "group"),
+        (f"{FINAL}?group=clan:x", "group"),
+        (f"{FINAL}?group=team:{'x' * 300}", "group"),
+        (f"{FINAL}?group=team:red&format=jsonl", "group"),
+        (f"{FINAL}/ann?group=clan", "group"),
+        (f"{FINAL}/ann?group=", "group"),
+        (f"{FINAL}/{'x' * 257}", "member"),
+        ("/v1/finals?cursor=x", "cursor"),
+        (f"/v1/finals?cursor={cursor}&board=b", "cursor"),
+        ("/v1/finals?limit=1001", "limit"),
+    ):
+        response = await api.get(path)
+        assert (response.code, response.body["detail"].partition(":")[0]) == ("malformed", field)
+    assert (await api.get("/v1/finals?board=typo")).code == "unknown_board"
+    assert (await api.get(f"{FINAL}/ann?group=team:blue")).code == "not_ranked"
+    assert (await api.get(f"{FINAL}/dee?group=team")).code == "not_ranked"
+
+
+async def test_feed_is_paged_and_keeps_retired_boards(api):
+    for board in "abc":
+        await api.define(board, rule="sum", windows=DAYS)
+        await api.post(f"/v1/boards/{board}/entries", {"member": "ann", "add": 1})
+    await set_clock(api, CLOSED)
+
+    async def listed():
+        return len((await api.get("/v1/finals")).body["finals"])
+
+    await eventually(listed, equals=3)
+    assert (await api.call("DELETE", "/v1/boards/a")).status == 200
+    first = (await api.get("/v1/finals?limit=2")).body
+    second = (await api.get(f"/v1/finals?limit=2&cursor={first['next']}")).body
+    assert sorted(each["board"] for each in first["finals"] + second["finals"]) == [*"abc"]
+    assert (await api.get(f"/v1/finals?cursor={second['next']}")).body["finals"] == []
+
+
+async def test_verification_detects_edited_rewards(api, tmp_path):
+    await certified_cup(api)
+    export, file = (await raw_export(api))[1], tmp_path / "export.jsonl"
+    file.write_bytes(export)
+    assert verify(file).header.members == 4
+    assert json.loads(export.splitlines()[0])["rewards"]["bands"] == [{"name": "gold", "top": 1}]
+    for old, new in (
+        (b'"band":null', b'"band":"gold"'),
+        (b',"band":"gold"', b""),
+        (b'"band":"down"', b'"band":"up"'),
+        (b'"team:blue"', b'"team:red"'),
+        (b'"team:blue"', b'"clan:blue"'),
+        (b'"rank":2,"total":2', b'"rank":1,"total":2'),
+        (b'"total":1', b'"total":3'),
+        (b',"groups":{}}', b"}"),
+        (b'"gold"', b'"tin"'),
+    ):
+        assert old in export
+        file.write_bytes(export.replace(old, new))
+        with pytest.raises(ExportError):
+            verify(file)
+
+
+async def test_commands_show_members_groups_and_the_feed(api):
+    await certified_cup(api)
+    cli = Cli(api)
+    assert "rank 2 of 2 (down) in team:red" in await cli.says(
+        "final", "b", DAY, "--member", "cy", "--group", "team"
+    )
+    table = await cli.says("final", "b", DAY)
+    assert "gold" in table
+    assert "red: 1 of 2 (up)" in table
+    page = await cli.answers("final", "b", DAY, "--group", "team:red")
+    assert [row["member"] for row in page["entries"]] == ["ann", "cy"]
+    feed = await cli.answers("finals")
+    assert feed["finals"][0]["id"] in await cli.says("finals")
+    assert "no new" in await cli.says("finals", "--cursor", feed["next"])
