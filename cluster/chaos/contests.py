@@ -17,6 +17,7 @@ import aiohttp
 from cluster.chaos.clients import REQUEST_S, request
 from cluster.chaos.finals_judge import Contest, Played, Served
 from cluster.chaos.ledger import Ledger, Outcome
+from cluster.chaos.rewards_judge import REWARDS, groups_of, rewards_text
 from cluster.expected import BoardSpec
 from cluster.expected_windows import Window
 
@@ -29,6 +30,8 @@ ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that 
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
 SCORE_MAX = 5  # so that members of different shards tie
 READ_S = 0.04
+FEED_S = 0.2
+FEED_LIMIT = 5
 RECENT = 8  # contests that get most of the reads
 
 
@@ -45,6 +48,8 @@ class Contests:
         self._seed = seed
         self._closed: list[Contest] = []
         self.all: list[Contest] = []
+        self.feed: list[dict[str, Any]] = []
+        self._cursor: dict[str, str] = {}  # one for all agents
 
     async def play(self, seconds: float, until: Callable[[], bool]) -> None:
         """Start contests until `until()`, and finish them. `seconds` is the length of the run."""
@@ -98,16 +103,19 @@ class Contests:
         score = chance.randint(1, SCORE_MAX)
         await _sleep_until(at_ms)
         url = f"{self._urls[agent][0]}/v1/boards/{contest.spec.name}/entries"
-        body = {"member": member, contest.spec.number_field: score, "at": at_ms}
+        body: dict[str, Any] = {"member": member, contest.spec.number_field: score, "at": at_ms}
+        if contest.has_rewards and groups_of(member):
+            body["groups"] = groups_of(member)
         outcome, _ = await request(session, "POST", url, body)
         self._ledger.count(agent, outcome)
         contest.entries[member] = Played(agent, score, at_ms, outcome)
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
-        """Read final standings at every agent, as pages and exports, until the block ends."""
+        """Read final standings at every agent, in every way, until the block ends."""
         async with asyncio.TaskGroup() as group:
             readers = [group.create_task(self._watch(agent)) for agent in self._urls]
+            readers.append(group.create_task(self._follow_feed()))
             yield
             for reader in readers:
                 reader.cancel()
@@ -122,7 +130,34 @@ class Contests:
                 pool = self._closed[-RECENT:] if chance.random() < 0.8 else self._closed
                 query = chance.choice(("", "generation=0", "generation=0&format=jsonl"))
                 url = chance.choice(self._urls[agent])
-                await _read(session, chance.choice(pool), agent, url, query)
+                contest = chance.choice(pool)
+                await _read(session, contest, agent, url, query)
+                if contest.served and contest.entries:
+                    await _look_up(session, contest, agent, url, chance.choice([*contest.entries]))
+
+    async def _follow_feed(self) -> None:
+        chance = Random(f"{self._seed} feed")
+        async with _session() as session:
+            while True:
+                await asyncio.sleep(FEED_S)
+                await self._read_feed(session, chance.choice(chance.choice([*self._urls.values()])))
+
+    async def _read_feed(self, session: aiohttp.ClientSession, url: str) -> int | None:
+        """Read the next page of the feed; returns its length, or None after a failure."""
+        page = await _get(session, f"{url}/v1/finals", {"limit": str(FEED_LIMIT), **self._cursor})
+        if page is None:
+            return None
+        self.feed += page["finals"]
+        self._cursor = {"cursor": page["next"]}
+        return len(page["finals"])
+
+    async def finish_feed(self) -> bool:
+        """Read the feed to its end at the first agent; returns whether that was possible."""
+        url = next(iter(self._urls.values()))[0]
+        async with _session() as session:
+            while (length := await self._read_feed(session, url)) == FEED_LIMIT:
+                pass
+        return length is not None
 
     async def read_last(self, contests: list[Contest]) -> None:
         """Read these contests at every agent, into their `last`."""
@@ -143,7 +178,7 @@ def _draw(number: int, chance: Random) -> Contest:
     start_ms = round((time.time() + chance.uniform(*LEAD_S)) * 1000)
     end_ms = start_ms + SEASON_MS
     window = Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms)
-    return Contest(spec, window, has_deadline=number % 2 == 1)
+    return Contest(spec, window, has_deadline=number % 2 == 1, has_rewards=number % 4 < 2)
 
 
 def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
@@ -154,7 +189,7 @@ def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
     season = {"name": SEASON, "start": start, "end": end, "grace": "0s"}
     if contest.has_deadline:
         season["certify_after"] = "0s"
-    return spec.document() | {"windows": [season]}
+    return spec.document() | {"windows": [season], **(REWARDS if contest.has_rewards else {})}
 
 
 async def _read(
@@ -174,6 +209,25 @@ async def _read(
         contest.reads += 1
         contest.served.setdefault(served, agent)
     return served
+
+
+async def _get(session: aiohttp.ClientSession, url: str, query: Mapping[str, str]) -> Any:
+    """The JSON of a successful response; otherwise None."""
+    try:
+        async with session.get(url, params=query) as response:
+            return await response.json() if response.status == 200 else None
+    except (aiohttp.ClientError, TimeoutError):
+        return None
+
+
+async def _look_up(
+    session: aiohttp.ClientSession, contest: Contest, agent: str, url: str, member: str
+) -> None:
+    """Request a member's certified row and record it."""
+    path = f"/v1/boards/{contest.spec.name}/windows/{SEASON}/final/{member}"
+    if row := await _get(session, url + path, {"generation": "0"}):
+        lookup = row["hash"], row["rank"], member, row["score"], row["total"], rewards_text(row)
+        contest.lookups.setdefault(lookup, agent)
 
 
 def served_in_page(page: dict[str, Any]) -> Served:
@@ -200,6 +254,7 @@ def _served(head: dict[str, Any], rows: list[Any], total: int, *, conflict: bool
         conflict,
         tuple(certificate["without"]) if certificate["mode"] == "deadline" else (),
         len(certificate["agents"]),
+        tuple(map(rewards_text, rows)),
     )
 
 

@@ -32,6 +32,7 @@ class Served(NamedTuple):
     """Final standings as an agent returned them. rows: rank, member and score.
 
     absent, agreed: the agents that a deadline left out, and the number that certified it.
+    rewards: each row's band and groups (rewards_judge.py).
     """
 
     generation: int
@@ -42,16 +43,18 @@ class Served(NamedTuple):
     conflict: bool = False
     absent: tuple[str, ...] = ()
     agreed: int = 0
+    rewards: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
 class Contest:
     """One contest, with everything that was sent to it and read from it.
 
-    has_deadline: whether its season has `certify_after`.
+    has_deadline: whether its season has `certify_after`. has_rewards: bands and groups.
     ending: `reset` or `retire`, if that request may have been applied.
     served: each distinct response, with the agent that returned it first.
     last: each agent's response after convergence; None if it has no final standings.
+    lookups: each distinct hash, rank, member, score, total and rewards, with its first agent.
     """
 
     spec: BoardSpec
@@ -62,6 +65,8 @@ class Contest:
     served: dict[Served, str] = field(default_factory=dict)
     last: dict[str, Served | None] = field(default_factory=dict)
     reads: int = 0
+    has_rewards: bool = False
+    lookups: dict[tuple[str, int, str, int, int, str], str] = field(default_factory=dict)
 
 
 def wrong_finals(contest: Contest, losses: Collection[Loss]) -> Iterator[str]:

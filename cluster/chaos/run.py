@@ -27,6 +27,7 @@ from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.profiles import Renames
 from cluster.chaos.ranks import RankServer
+from cluster.chaos.rewards_judge import wrong_feed, wrong_rewards
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
 from cluster.expected_windows import DAY_MS, EVER, windows_at
@@ -316,12 +317,15 @@ async def _judge_finals(contests: Contests, report: Report) -> None:
     while True:
         await contests.read_last(unsettled)
         unsettled = [contest for contest in unsettled if unsettled_final(contest, losses)]
-        if not unsettled or time.monotonic() > deadline_s:
+        has_feed = await contests.finish_feed()
+        if (has_feed and not unsettled) or time.monotonic() > deadline_s:
             break
         await asyncio.sleep(POLL_S)
     report.wrong_finals = [
         *(text for contest in contests.all for text in wrong_finals(contest, losses)),
         *(unsettled_final(contest, losses) for contest in unsettled),
+        *(text for contest in contests.all for text in wrong_rewards(contest)),
+        *wrong_feed(contests.all, contests.feed),
     ]
 
 
@@ -437,6 +441,7 @@ def document(report: Report) -> dict[str, Any]:
             ),
             "reset_or_retired": sum(bool(contest.ending) for contest in report.contests),
             "reads": sum(contest.reads for contest in report.contests),
+            "lookups": sum(len(contest.lookups) for contest in report.contests),
             "wrong": len(report.wrong_finals),
         },
         "lost_with_right": {

@@ -32,6 +32,7 @@ from agent.finals.steps import (
 from agent.replica.final_marks import DeleteFinalChunks, MakeHashKey, SayFinal, StoreFinalChunks
 from agent.store.finals import final_in
 from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.final_rows import group_problems
 
 CHUNK_ROWS = 2  # so that a copy of a few rows is kept, sent and lost in parts
 KEY_BYTES = 16
@@ -71,6 +72,7 @@ class Mover:
         self._tell = tell
         self._seen = seen
         self._unreachable = unreachable
+        self.problems: list[str] = []
 
     def move(self) -> bool:
         """Do what was prepared, or prepare the next step; returns whether there was one."""
@@ -110,7 +112,7 @@ class Mover:
                 self._prepare(MakeHashKey(self._agent.new_log().to_bytes(KEY_BYTES)))
             case SumStandings(placed):
                 standings = summed(disk.snapshot(), placed, state, _no_pace)
-                reads = window.begin_sum(state).read
+                reads = window.begin_sum(state, placed).read
                 progress.prepared.append(lambda: reads(standings.total, standings.lsn))
                 progress.followed.add(space)
             case CopyStandings() as copy:
@@ -141,6 +143,8 @@ class Mover:
             return
         hash_ = ordered.hash(copy.key, _no_pace)
         parts = [*copied_parts(copy, ordered, hash_, chunk_rows=CHUNK_ROWS, at_once=1)]
+        if copy.window.definition.groups:
+            self.problems += group_problems(self._agent, space, ordered.rows(copy.key), self._seen)
         ordered.close()
         self._tell("copied", space, hash_)
         for part in parts:

@@ -3,25 +3,64 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
+from typing import Any
 
 import msgpack
+import msgspec
 
-from agent.boards.final_rows import FinalRow, unpack_chunk
+from agent.boards.final_rows import FinalRow, split_chunk, unpack_chunk
 from agent.crdt.cell import Key, Value
 from agent.finals.standings import differences
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 
 
-def hash_of(space: bytes, rows: list[FinalRow]) -> bytes:
+def hash_of(space: bytes, rows: list[FinalRow], rewards: Mapping[str, Any] | None = None) -> bytes:
     """The hash of a final's rows, written down once more."""
-    digests = []
-    for rank, score, reached_ms, member, proof in rows:
+    digests = [] if rewards is None else [sha256(msgpack.packb(rewards)).digest()]
+    for rank, score, reached_ms, member, proof, groups in rows:
         digest = proof if member is None else sha256(proof + member).digest()
-        digests.append(sha256(msgpack.packb([rank, score, reached_ms, digest])).digest())
+        fields = [rank, score, reached_ms, digest, *([groups] if groups else [])]
+        digests.append(sha256(msgpack.packb(fields)).digest())
     return sha256(b"tallyring final 1" + space + b"".join(digests)).digest()
+
+
+def rewards_on(agent: SimulatedAgent, space: bytes, hash_: bytes) -> dict[str, Any] | None:
+    """The bands and groupings in a copy on an agent's disk; None if it has none."""
+    chunks, _ = agent.disk.finals.get(space, {}).get(hash_, ({}, None))
+    return msgspec.to_builtins(split_chunk(chunks[0])[0]) if 0 in chunks else None
+
+
+def _groups_in(
+    cells: Mapping[Key, Value], space: bytes, member: bytes, slots: Iterable[bytes]
+) -> dict[str, str]:
+    bodies = {slot[1:]: cells.get((space, member, slot), (0, 0, b""))[2] for slot in slots}
+    return {name.decode(): body.decode() for name, body in bodies.items() if body}
+
+
+def group_slots(agent: SimulatedAgent, space: bytes) -> list[bytes]:
+    """The slots of the groupings that a window's board has now."""
+    placed = agent.state.catalog.placed(space)
+    groupings = () if placed is None else placed.definition.groups or ()
+    return [(b"U" if each.size else b"Q") + each.name.encode() for each in groupings]
+
+
+def group_problems(
+    agent: SimulatedAgent,
+    space: bytes,
+    rows: Iterable[FinalRow],
+    seen: Counter[str],
+) -> list[str]:
+    """The rows of a copy that is being made have the groups that the cells give."""
+    cells, slots, problems = agent.disk.values(), group_slots(agent, space), []
+    for row in rows:
+        expected = _groups_in(cells, space, row.member or b"", slots)
+        seen["group in a final"] += bool(expected)
+        if (row.groups or {}) != expected:
+            problems.append(f"{agent.name} copies {row.member!r} in {row.groups}, not {expected}")
+    return problems
 
 
 def rows_on(agent: SimulatedAgent, space: bytes, hash_: bytes) -> list[FinalRow] | None:
@@ -39,7 +78,7 @@ def copy_problems(
     rows, window = rows_on(agent, space, hash_), plain.split(space)[1]
     if rows is None:
         return [f"{name} has certified {window} without its rows"]
-    if hash_of(space, rows) != hash_ or len(rows) != members:
+    if hash_of(space, rows, rewards_on(agent, space, hash_)) != hash_ or len(rows) != members:
         return [f"{name} holds other rows of {window} than are certified"]
     return []
 
@@ -82,13 +121,25 @@ def late_problems(
         standing = plain.score(definition, slots) if owner_space == space else None
         if standing is not None and not gone.erased(member):
             now[member] = standing.score
+    groupings = (rewards_on(agent, space, hash_) or {}).get("groups", {})
+    compared = [slot for slot in group_slots(agent, space) if slot[1:].decode() in groupings]
+    names = [slot[1:].decode() for slot in compared]
+    moved = {
+        row.member
+        for row in rows or ()
+        if row.member is not None
+        and _groups_in(cells, space, row.member, compared)
+        != {name: value for name, value in (row.groups or {}).items() if name in names}
+    }
     expected = {
         (member, was.get(member), now.get(member))
         for member in was.keys() | now.keys()
-        if was.get(member) != now.get(member) and member not in hidden
+        if (was.get(member) != now.get(member) or member in moved) and member not in hidden
     }
     snapshot = agent.disk.snapshot()
-    listed = differences(snapshot, placed, agent.state, rows or (), lambda: None)
+    listed = differences(
+        snapshot, placed, agent.state, rows or (), lambda: None, groupings=groupings
+    )
     problems = []
     if {row[:3] for row in listed.shown} != expected or listed.members != len(expected):
         problems.append(f"{agent.name}: late are {listed.shown}, not {expected}")

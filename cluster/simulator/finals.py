@@ -76,6 +76,7 @@ class Finals:
         self._names = {place.name for place in places}
         self._risen: set[tuple[Key, Value]] = set()
         self._void = False
+        self._copy_problems: list[str] = []
         self._votes = Votes(seen)
 
     # --- what agents do --------------------------------------------------------------------
@@ -110,6 +111,7 @@ class Finals:
             if not mover.move():
                 break
             made = True
+        self._copy_problems += mover.problems
         return made
 
     def override(self, agent: SimulatedAgent, event: Override, now_ms: int) -> None:
@@ -193,7 +195,8 @@ class Finals:
 
     def problems(self, place: Place, agent: SimulatedAgent, own: list[Row]) -> list[str]:
         """What is wrong with what an agent wrote, or with what it follows."""
-        problems = self._sum_problems(agent)
+        problems = self._sum_problems(agent) + self._copy_problems
+        self._copy_problems = []
         self._is_sound(agent)
         if not own:
             return problems
@@ -226,7 +229,7 @@ class Finals:
             placed = state.catalog.placed(space)
             if placed is None or followed is None or followed.lsn is None or not followed.usable:
                 continue
-            if followed.erased != len(state.erased):
+            if not certifying.pending[space].has_sum(state, placed):
                 continue
             fresh = summed(agent.disk.snapshot(), placed, state, lambda: None)
             if fresh.total != followed.total:
