@@ -21,6 +21,7 @@ COMMANDS = {
         "rank": ("scores.rank", "Show a member's rank and neighbors."),
         "explain": ("explain.explain", "Explain a member's score and rank."),
         "final": ("finals.final", "Show, export and verify final standings."),
+        "finals": ("final_feed.finals", "List certified and revised final standings."),
     },
     "Boards": {
         "board": ("board.board", "List, show, define, reset and retire boards."),

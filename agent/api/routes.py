@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.api import console, live, peers, probes
 from agent.api.boards import IF_MATCH, conditional, tagged_board
 from agent.api.call import Call
-from agent.api.finals import JSON_LINES, MATCHES, page_or_export
+from agent.api.finals import FEED_QUERY, FINAL_GROUP, JSON_LINES, MATCHES, page_or_export
 from agent.api.http.openapi import encoded
 from agent.api.http.route import Route
 from agent.api.probes import ReadyAnswer
@@ -108,7 +108,7 @@ from agent.service.admin import (
 from agent.service.answers import PageAnswer
 from agent.service.boards import definitions, listing, overruled
 from agent.service.boards.descriptions import BoardAnswer
-from agent.service.finals import export, late, override, pending, standings
+from agent.service.finals import export, feed, late, member, override, pending, standings
 from agent.service.finals.standings import FinalAnswer
 from agent.service.tokens import Access
 
@@ -314,11 +314,18 @@ ROUTES: tuple[Route, ...] = (
         standings.show_final,
         adapter=page_or_export,
         answer=FinalAnswer,
-        query=(OFFSET, ROWS, GENERATION, VERSION, FORMAT, SHARD),
+        query=(OFFSET, ROWS, GENERATION, VERSION, FINAL_GROUP, FORMAT, SHARD),
         codes=(*FINAL_CODES, "final_changed"),
         streamed=JSON_LINES,
         headers=MATCHES,
         statuses=(200, 304),
+    ),
+    Route(
+        "GET",
+        "/v1/boards/{board}/windows/{window}/final/{member}",
+        member.show_final_member,
+        query=(GENERATION, VERSION, FINAL_GROUP),
+        codes=(*FINAL_CODES, "not_ranked"),
     ),
     Route(
         "GET",
@@ -342,6 +349,7 @@ ROUTES: tuple[Route, ...] = (
             *CLOSED_CODES,
         ),
     ),
+    Route("GET", "/v1/finals", feed.list_finals, query=FEED_QUERY, codes=("unknown_board", "busy")),
     Route("GET", "/v1/finals/pending", pending.list_pending_finals, codes=("busy",)),
     Route("GET", "/v1/ring/keys", export.show_keys),
     # Actors and stored results

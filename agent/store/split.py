@@ -14,7 +14,14 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from agent.boards.final_rows import CHUNK_ROWS, FinalHash, FinalRow, pack_chunk, unpack_chunk
+from agent.boards.final_rows import (
+    CHUNK_ROWS,
+    FinalHash,
+    FinalRow,
+    pack_chunk,
+    split_chunk,
+    unpack_chunk,
+)
 from agent.boards.finals import PASSING_KINDS, Final, order_of
 from agent.config import SHARDS, Config
 from agent.crdt.fingerprint import fingerprint
@@ -147,15 +154,19 @@ def _part_finals(
     finals = connection.execute("SELECT space, hash, late FROM finals").fetchall()
     for space, old, late in finals:
         rows = _rows_left(connection, space, old, is_mine, keeps_erased=keeps_erased)
-        hash_, chunks, chunk = FinalHash(space), list[bytes](), list[FinalRow]()
+        first = connection.execute(
+            "SELECT body FROM final_chunks WHERE (space, hash, number) = (?, ?, 0)", (space, old)
+        ).fetchone()
+        rewards = None if first is None else split_chunk(first[0])[0]
+        hash_, chunks, chunk = FinalHash(space, rewards), list[bytes](), list[FinalRow]()
         for row in rows:
             hash_.add(row)
             chunk.append(row)
             if len(chunk) == CHUNK_ROWS:
-                chunks.append(pack_chunk(chunk))
+                chunks.append(pack_chunk(chunk, None if chunks else rewards))
                 chunk.clear()
-        if chunk:
-            chunks.append(pack_chunk(chunk))
+        if chunk or not chunks:  # a peer fetches one chunk even of a list without rows
+            chunks.append(pack_chunk(chunk, None if chunks else rewards))
         connection.execute("DELETE FROM final_chunks WHERE space = ? AND hash = ?", (space, old))
         connection.execute("DELETE FROM finals WHERE space = ? AND hash = ?", (space, old))
         parted[space, old] = new, members = hash_.digest(), hash_.members

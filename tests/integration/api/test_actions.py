@@ -190,6 +190,8 @@ async def use_finals(call):
     final = await call("show_final", **day)
     assert [entry.member for entry in final.page.entries] == [NEAR, FAR]
     assert (await call("show_final", **day, cached={final.hash})).page is None
+    assert (await call("show_final_member", **day, member=FAR)).rank == 2
+    assert [each.hash for each in (await call("list_finals", board="daily")).finals] == [final.hash]
     assert (await call("show_late", **day)).hash == final.hash
     assert (await call("list_windows", board="daily")).windows[-1].final.hash == final.hash
     export = await call("export_final", **day)
