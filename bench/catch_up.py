@@ -32,6 +32,8 @@ BATCH, SLICE = 1_000, 10_000  # results per request, and between waits for repli
 FIRST_DATA_BYTES = 20_000  # more than probes and idle exchanges send in many seconds
 RESULTS_PER_S = 1_500
 OUTAGE = 15  # in multiples of `Scale.seconds`
+# In multiples of the outage. A region that is slower than the load would otherwise never be fresh.
+LOAD_AFTER_OUTAGE = 7
 FRESH_S = 1.0
 CLIENT_PAUSE_S = 0.25
 POLL_S = 0.02
@@ -67,7 +69,11 @@ async def catch_up(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 await run.measure_recovery(OUTAGE * scale.seconds)
             await run.check_totals()
             runs.append(run.values)
-    notes = {RATE: f"{backlog:,} keyed results", FRESH: f"{OUTAGE * scale.seconds:g} s of outage"}
+    outage_s = OUTAGE * scale.seconds
+    notes = {
+        RATE: f"{backlog:,} keyed results",
+        FRESH: f"{outage_s:g} s of outage; the load stops {LOAD_AFTER_OUTAGE * outage_s:g} s later",
+    }
     for name, values in runs[0].items():
         beside = {tree.name: run[name] for tree, run in zip(trees[1:], runs[1:], strict=True)}
         aim, ratio_to = None, None
@@ -154,7 +160,7 @@ class _Run:
         """Keep writing through an outage, until a new write is visible within FRESH_S again."""
         first, _, returning = self.ring.regions
         async with asyncio.TaskGroup() as tasks:
-            load = tasks.create_task(self._play_steadily(tasks))
+            load = tasks.create_task(self._play_steadily(tasks, (1 + LOAD_AFTER_OUTAGE) * outage_s))
             self.ring.links.cut_off(returning.agent.name)
             await asyncio.sleep(outage_s)
             healed, lag_s = time.monotonic(), float("inf")
@@ -220,9 +226,9 @@ class _Run:
         ]
         await self._write(self.ring.regions[home], entries)
 
-    async def _play_steadily(self, tasks: asyncio.TaskGroup) -> None:
+    async def _play_steadily(self, tasks: asyncio.TaskGroup, seconds: float) -> None:
         began = time.monotonic()
-        for tick in count():
+        for tick in range(int(seconds * RESULTS_PER_S / game.BATCH)):
             await asyncio.sleep(began + tick * game.BATCH / RESULTS_PER_S - time.monotonic())
             tasks.create_task(self._play(tick % HOMES, game.BATCH))
 
