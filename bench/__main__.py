@@ -7,7 +7,7 @@ import asyncio
 import json
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,109 +15,64 @@ import uvloop
 from aiohttp import ClientError
 from rich.console import Console
 
-from bench import writes
+from bench.background import background
 from bench.catch_up import catch_up
-from bench.closing import closing
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
-from bench.faults import faults
 from bench.figures import Figure, show
-from bench.fingerprints import fingerprints
 from bench.footprint import footprint
+from bench.game import game
 from bench.imports import imports
-from bench.keys import keys
-from bench.large_board import large_board
-from bench.links import links
 from bench.load import LoadError
 from bench.match import match
-from bench.merges import merges
 from bench.outage import outage
-from bench.ranks import ranks
 from bench.reads import reads
-from bench.refill import refill
 from bench.replication import peer, regions
-from bench.scale import scale as shards
-from bench.windows import windows
-from bench.world import DAILY, FULL, QUICK, Scale, World, world
+from bench.scale import DAILY, FULL, QUICK, Scale
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
 
-# In this order: the large board is filled first, and refilled last.
-ON_ONE_AGENT: dict[str, Callable[[World], Awaitable[list[Figure]]]] = {
-    "singles": writes.singles,
-    "hot": writes.hot_batches,
-    "new": writes.new_members,
-    "keys": keys,
-    "windows": windows,
-    "fill": writes.fill,
-    "random": writes.random_members,
-    "ranks": ranks,
-    "refill": refill,
+GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
+    "game": game,
+    "background": background,
+    "match": match,
+    "expiry": expiry,
+    "maintenance": maintenance,
+    "erasures": erasures,
+    "peer": peer,
+    "regions": regions,
+    "footprint": footprint,
+    "imports": imports,
+    "catch-up": catch_up,
+    "outage": outage,
+    "reads": reads,
 }
-INCREMENTAL = {
-    each.__name__: each
-    for each in (match, expiry, maintenance, erasures, peer, regions, footprint, imports)
-} | {"catch-up": catch_up, "outage": outage}
-GROUPS = (
-    *INCREMENTAL,
-    "scale",
-    *ON_ONE_AGENT,
-    "reads",
-    "closing",
-    "merges",
-    "fingerprints",
-    "links",
-    "faults",
-)
 DAILY_GROUPS = ("match", "expiry", "peer")
-NEED_FILL = {"random", "ranks", "refill"}
 
 
 async def run(
     folder: Path, scale: Scale, groups: set[str], console: Console, figures: list[Figure]
 ) -> None:
     """Run the chosen groups of measurements, and add each one's figures."""
-    for name, scenario in INCREMENTAL.items():
+    for name, scenario in GROUPS.items():
         if name in groups:
             console.print(f"measuring {name} ...")
             async for figure in scenario(folder / name, scale):
                 console.print(f"  {figure.name}: {figure.middle:,.1f} {figure.unit}")
                 figures.append(figure)
-    if "scale" in groups:
-        console.print("measuring scale ...")
-        figures += await shards(folder / "scale", scale)
-    if groups & NEED_FILL:
-        groups = groups | {"fill"}
-    if groups & set(ON_ONE_AGENT):
-        async with world(folder, scale) as made:
-            for name, measure in ON_ONE_AGENT.items():
-                if name in groups:
-                    console.print(f"measuring {name} ...")
-                    figures += await measure(made)
-    if "ranks" in groups:
-        console.print("measuring a large board ...")
-        figures += await large_board(folder / "large-board", scale)
-    for standalone in (reads, closing, faults, links):
-        if (name := standalone.__name__) in groups:
-            console.print(f"measuring {name} ...")
-            figures += await standalone(folder / name, scale)
-    for blocking in (merges, fingerprints):
-        if (name := blocking.__name__) in groups:
-            console.print(f"measuring {name} ...")
-            figures += await asyncio.to_thread(blocking, folder / name, scale)
 
 
 def main() -> int:
     """Run the command; the exit code says only whether it ran."""
     log_warnings_only()
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument(
-        "--quick", action="store_true", help="fewer, shorter rounds; 100,000 members"
-    )
+    parser.add_argument("--quick", action="store_true", help="shorter rounds; 100,000 members")
     parser.add_argument(
         "--daily", action="store_true", help="match, expiry and peer in about two minutes"
     )
-    parser.add_argument("--players", type=int, help="number of members; default 1,000,000")
+    parser.add_argument(
+        "--players", type=int, help="default 1,000,000; 200,000 in game and background"
+    )
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
     parser.add_argument(
         "--compare-with",
@@ -127,6 +82,13 @@ def main() -> int:
     )
     parser.add_argument(
         "--backlog", type=int, metavar="RESULTS", help="catch-up: one backlog, this version alone"
+    )
+    parser.add_argument("--regions", type=int, choices=(1, 3), default=1, help="game: default 1")
+    parser.add_argument(
+        "--rate", type=int, metavar="RESULTS", help="game, background: this many results per second"
+    )
+    parser.add_argument(
+        "--serial", action="store_true", help="game: only CPU per request, one at a time"
     )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
@@ -140,10 +102,18 @@ def main() -> int:
     scale = replace(
         preset,
         population=preset.population if options.players is None else options.players,
+        mix_population=options.players or preset.mix_population,
         seconds=preset.seconds if options.seconds is None else options.seconds,
         compare_with=options.compare_with,
         backlog=options.backlog,
+        regions=options.regions,
+        rate=options.rate,
+        serial=options.serial,
     )
+    if scale.rate is not None and scale.rate < 10:
+        parser.error("--rate must be at least 10")
+    if scale.serial and (scale.rate or scale.regions > 1):
+        parser.error("--serial cannot be combined with --rate or --regions 3")
     if scale.backlog is not None and scale.backlog < 1000:
         parser.error("--backlog must be at least 1000")
     if scale.population < 100 or not scale.seconds > 0:

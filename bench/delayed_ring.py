@@ -15,7 +15,7 @@ from pathlib import Path
 
 import aiohttp
 
-from bench import game
+from bench import workload
 from bench.replication import THIS_TREE
 from bench.usage import usage_of
 from cluster.local_ring.agent import LocalAgent
@@ -25,7 +25,6 @@ from cluster.local_ring.ring import LocalRing, RingError
 
 REGIONS = ("eu", "us", "ap")
 DELAYS_S = {("eu", "us"): 0.040, ("us", "ap"): 0.075, ("eu", "ap"): 0.120}  # one way
-UNFLUSHED_BYTES_MAX = 4096  # of a journal that holds no results
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +40,6 @@ class Region:
         """The CPU time so far of the agent, its flush process and the Valkey."""
         usages = [usage_of(process.pid) for process in (self.process, self.valkey.process)]
         return sum(usage.main_s + usage.children_s for usage in usages)
-
-    async def flushed(self) -> None:
-        """Wait until the journal is in SQLite, so that `cpu_s` includes that work."""
-        while game.journal_bytes(self.agent) > UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110 -- remote
-            await asyncio.sleep(game.POLL_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +70,14 @@ def extract_commit(commit: str, folder: Path) -> Path:
     return folder / commit
 
 
+def delay_links(ring: LocalRing) -> None:
+    """Apply DELAYS_S to the links between the ring's agents."""
+    for pair, delay_s in DELAYS_S.items():
+        for caller, callee in (pair, pair[::-1]):
+            if caller in ring.agents and callee in ring.agents:
+                ring[callee].proxies[0].delay(delay_s, ring[caller].source)
+
+
 @asynccontextmanager
 async def delayed_ring(folder: Path, tree: Path) -> AsyncIterator[DelayedRing]:
     """Start the agents of a source tree, and define the match board and the probe board."""
@@ -83,14 +85,14 @@ async def delayed_ring(folder: Path, tree: Path) -> AsyncIterator[DelayedRing]:
         links = LocalRing((), folder=folder / "ring", links=True, settings={"ring": {"shards": 1}})
         await stack.enter_async_context(links)
         regions = [await _start_region(stack, links, name, tree) for name in REGIONS]
-        for pair, delay_s in DELAYS_S.items():
-            for caller, callee in (pair, pair[::-1]):
-                links[callee].proxies[0].delay(delay_s, links[caller].source)
+        delay_links(links)
         for region in regions:
-            await game.call(f"{region.agent.url}/readyz")
-        await game.call(f"{regions[0].agent.url}/v1/boards/{game.BOARD}", "PUT", game.DEFINITION)
+            await workload.call(f"{region.agent.url}/readyz")
+        await workload.call(
+            f"{regions[0].agent.url}/v1/boards/{workload.BOARD}", "PUT", workload.DEFINITION
+        )
         await links.define([PROBE_BOARD])
-        await game.drain(*links.agents.values())
+        await workload.drain(*links.agents.values())
         yield DelayedRing(links, regions, await stack.enter_async_context(aiohttp.ClientSession()))
 
 

@@ -30,7 +30,7 @@ from agent.store.identity import Identity
 from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from bench.figures import Aim, Figure
-from bench.world import Scale
+from bench.scale import Scale
 
 TIMED = 10_000
 ROUNDS = 3

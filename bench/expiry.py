@@ -18,15 +18,15 @@ from statistics import fmean
 
 from agent.store.lock import DATABASE
 from agent.store.manual_clock import ManualClock
-from bench import game, requests
+from bench import requests, workload
 from bench.figures import Aim, Figure
-from bench.game import BATCH, MIB, Monitor, call, match_results, metric
 from bench.load import Clients, Driven
-from bench.world import Scale
+from bench.scale import Scale
+from bench.workload import BATCH, MIB, Monitor, call, match_results, metric
 from cluster.local_ring.agent import LocalAgent
 
 HOUR = {"name": "hour", "grace": "30m", "keep": "1s", "certify": False}
-DEFINITION = {**game.DEFINITION, "windows": [game.SEASON, {"name": "week"}, HOUR]}
+DEFINITION = {**workload.DEFINITION, "windows": [workload.SEASON, {"name": "week"}, HOUR]}
 START_MS = 1_894_003_200_000  # a Monday morning, so the week does not end during the run
 STEP_MS_MAX = 15 * 60_000  # so that no key expires while its request is in flight
 RETENTION_S = 3_600
@@ -86,9 +86,9 @@ def _clock_ms(data_dir: Path) -> int:
 async def _start(stack: AsyncExitStack, folder: Path, scale: Scale, period_s: float) -> _Run:
     clients = stack.enter_context(Clients(2))
     settings = {"agent": {"clock": "manual"}}
-    ring = await game.start_ring(stack, folder, ("bench",), DEFINITION, settings)
+    ring = await workload.start_ring(stack, folder, ("bench",), DEFINITION, settings)
     await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS})
-    await game.populate(ring, "bench", scale.population, 0, START_MS)
+    await workload.populate(ring, scale.population, 0, START_MS)
     run = _Run(ring["bench"], clients, scale.population, RETENTION_S / period_s)
     ticking = asyncio.create_task(run.tick())
     stack.callback(lambda: ticking.cancel() or ticking.result())  # raises if the clock stopped
@@ -116,7 +116,7 @@ async def expiry(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         ):
             note = "by retention period: " + "; ".join(f"{value:,.0f}" for value in values)
             yield Figure(name, unit, tuple(values), note=note)
-        yield Figure("rank lag after full load", "s", (await game.rank_lag_s(run.agent),))
+        yield Figure("rank lag after full load", "s", (await workload.rank_lag_s(run.agent),))
         flushes_before = monitor.flushes
         background, probes = await asyncio.gather(
             run.drive(1.5 * period_s, per_s=fmean(rates) / BATCH / 2),

@@ -11,15 +11,15 @@ from random import Random
 from redis.asyncio import Redis
 
 from agent.boards.final_rows import CHUNK_ROWS, pack_chunk, ranked_rows
-from bench import game, requests
+from bench import requests, workload
 from bench.figures import Figure
 from bench.load import Clients, Load
+from bench.scale import Scale
 from bench.usage import listener_of, usage_of
-from bench.world import Scale
 from cluster.local_ring.ring import LocalRing
 
 PLAYERS_MAX = 100_000
-WINDOWS = 3  # in game.DEFINITION
+WINDOWS = 3  # in workload.DEFINITION
 BATCH = 1_000
 SHARDS = 8
 
@@ -36,10 +36,10 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         unkeyed_bytes = await _database_bytes(ring)
         yield Figure("disk per score and writing region", "bytes", (unkeyed_bytes / scores,))
 
-        before_s, load = await _cpu_s(redis), game.match_results(players, seed=1)
+        before_s, load = await _cpu_s(redis), workload.match_results(players, seed=1)
         driven = await clients.drive(load.at(ring["bench"].port, 5 * scale.seconds))
-        await game.drain(ring["bench"])
-        keys = driven.requests * game.BATCH
+        await workload.drain(ring["bench"])
+        keys = driven.requests * workload.BATCH
         update_us = (await _cpu_s(redis) - before_s) * 1e6 / keys / WINDOWS
         yield Figure("Redis CPU per rank update", "µs", (update_us,))
         key_bytes = (await _database_bytes(ring) - unkeyed_bytes) / keys
@@ -58,15 +58,17 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 async def _populated(
     stack: AsyncExitStack, folder: Path, players: int, shards: int
 ) -> tuple[LocalRing, Redis]:
-    ring = await game.start_ring(stack, folder, ("bench",), settings={"ring": {"shards": shards}})
-    url = f"{ring['bench'].url}/v1/boards/{game.BOARD}/entries"
+    ring = await workload.start_ring(
+        stack, folder, ("bench",), settings={"ring": {"shards": shards}}
+    )
+    url = f"{ring['bench'].url}/v1/boards/{workload.BOARD}/entries"
     numbers = Random(0).sample(range(players), players)
     for start in range(0, players, BATCH):
         entries = [
             {"member": requests.member(n), "add": n + 1} for n in numbers[start : start + BATCH]
         ]
-        await game.call(url, "POST", {"entries": entries})
-    await game.drain(ring["bench"])
+        await workload.call(url, "POST", {"entries": entries})
+    await workload.drain(ring["bench"])
     await _database_bytes(ring)  # a pending flush would be charged to the next measurement
     return ring, await stack.enter_async_context(Redis.from_url(ring["bench"].redis_url))
 
@@ -75,7 +77,7 @@ async def _database_bytes(ring: LocalRing) -> int:
     """Restart the agent, which flushes its journal, and return the size of its databases."""
     await ring.stop("bench")
     size = sum(path.stat().st_size for path in ring["bench"].databases)
-    await ring.start("bench", game.START_S)
+    await ring.start("bench", workload.START_S)
     return size
 
 
@@ -89,8 +91,8 @@ async def _read_us(
 ) -> tuple[float, float]:
     """Return the CPU time of an exact rank read in the process that serves it and in Redis."""
     agent = ring["bench"]
-    pid = listener_of(game.pid_of(agent), agent.port)
-    load = Load(requests.ranks, (game.BOARD, False, players, 0, 20_000))
+    pid = listener_of(workload.pid_of(agent), agent.port)
+    load = Load(requests.ranks_at, (workload.BOARD, players, (0, players), "", 20_000))
     await clients.drive(load.at(agent.port, scale.seconds))  # warm up
     before, redis_before_s = usage_of(pid), await _cpu_s(redis)
     reads = (await clients.drive(load.at(agent.port, 2 * scale.seconds))).requests

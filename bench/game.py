@@ -1,187 +1,273 @@
-"""The workload of the throughput benchmarks: keyed match results counted in three windows."""
+"""Measures a game's mix of small writes and reads, in turns with a PostgreSQL service.
+
+The system that is not being measured is suspended, so neither can do its background work between
+rounds. CPU times cover all of a system's processes, including its Valkey.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from statistics import fmean
+from typing import NamedTuple
+from urllib.parse import urlsplit
 
-import aiohttp
 from redis.asyncio import Redis
 
-from agent.boards.windows.record_buckets import keys_space
-from agent.boards.windows.routing import WindowRouting
-from agent.crdt import idempotency_record
-from agent.crdt.cell import Row, row_of
-from agent.crdt.idempotency_record import Effect, IdempotencyRecord
-from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
-from agent.ranks.keys import Keys
-from agent.store.journal import SUFFIX
-from agent.store.lock import DATABASE
-from bench import requests
+from bench import workload
+from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
-from bench.filling import fill, state_in
-from bench.load import Load
+from bench.load import Clients, Load, LoadError
+from bench.mix import (
+    P99_LIMITS_MS,
+    PER_RESULT,
+    RANK,
+    TOP,
+    WRITE,
+    Mix,
+    Played,
+    Target,
+    play,
+    pooled,
+    serial_requests,
+)
+from bench.postgres import Postgres, start_postgres
+from bench.postgres_service import RANKED_WINDOW
+from bench.rate_search import RateSearch
+from bench.scale import Scale
+from bench.usage import suspended, usage_of
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.ring import LocalRing
 
-BOARD = "match"
-SEASON = {"name": "season:1", "start": "2020-01-01T00:00:00Z", "end": "2036-01-01T00:00:00Z"}
-DEFINITION = {
-    "rule": "sum",
-    "grow_only": True,
-    "windows": [{"name": "day"}, {"name": "week"}, SEASON],
-}
-BATCH = 100
-CONNECTIONS = {BATCH: 4, 1: 16}
-START_S = 1_800.0  # enough to project ten million players
-POLL_S = 0.1
-MIB = 2**20
+AGENT, SERVICE = "agent", "postgresql service"
+KEYS_MAX = 200_000  # stored before the first round, one per player
+FIRST_RATE = 450  # results per second, divided by the number of regions
+SEARCH_ROUNDS, ROUNDS = 12, 3
+WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.5  # in multiples of `Scale.seconds`
+RATE_AIM, MEDIAN_AIM = Aim(0.6), Aim(2, at_least=False)
+CPU_AIMS = {RANK: Aim(1.7, at_least=False), WRITE: Aim(1.5, at_least=False)}
+RESULT_COST = "agent CPU per result in the mix"
+READ_COST = "agent CPU per rank read and top-100 page in the mix"
 
 
-def match_results(players: int, seed: int, size: int = BATCH, **options: Any) -> Load:
-    """Return an endless load of results; `options` are fields of `requests.Results`."""
-    results = requests.Results(BOARD, size, players, seed, **options)
-    return Load(results.requests, (), CONNECTIONS[size], again=False, tolerates_busy=True)
+class Cost(NamedTuple):
+    """CPU time per request or result, in all processes and in the one that serves HTTP."""
+
+    total_us: float
+    main_us: float
+    units: float  # the number of requests or results
 
 
-async def call(url: str, method: str = "GET", body: object = None) -> Any:
-    """Return the JSON of a request, retrying while the server is starting or busy."""
-    async with asyncio.timeout(START_S), aiohttp.ClientSession() as session:
-        while True:
-            with suppress(aiohttp.ClientConnectorError):
-                async with session.request(method, url, json=body) as response:
-                    if response.status != 503:
-                        response.raise_for_status()
-                        return await response.json()
-            await asyncio.sleep(POLL_S)
+class Round(NamedTuple):
+    """A round's samples after its warm-up, and the cost per result of all of it."""
 
-
-async def metric(agent: LocalAgent, name: str) -> float:
-    """Return the sum of a metric's samples."""
-    async with aiohttp.request("GET", f"{agent.url}/metrics", raise_for_status=True) as response:
-        lines = (await response.text()).splitlines()
-    samples = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
-    assert samples, name
-    return sum(float(line.split()[-1]) for line in samples)
-
-
-async def drain(*agents: LocalAgent) -> float:
-    """Wait until every region's Valkey has all results; returns the seconds that took."""
-    began = time.monotonic()
-    await until_included(agents, time.time_ns() // 1_000_000, BOARD)
-    return time.monotonic() - began
-
-
-async def rank_lag_s(agent: LocalAgent) -> float:
-    """Return the time until one more write is ranked; finer than `drain`, for one region."""
-    began, url, member = time.monotonic(), f"{agent.url}/v1/boards/{BOARD}/entries", "last"
-    position = (await call(url, "POST", {"member": member, "add": 1}))["position"]
-    await call(f"{url}/{member}?window={SEASON['name']}&after={position}")
-    return time.monotonic() - began
-
-
-def pid_of(agent: LocalAgent) -> int:
-    """Return the process id of a running agent."""
-    assert agent.process is not None
-    return agent.process.pid
-
-
-def segments_of(agent: LocalAgent) -> list[Path]:
-    """Return the journal's files: more than one while a flush is pending."""
-    return sorted(agent.data_dir.glob(f"{DATABASE}{SUFFIX}*"))
-
-
-def journal_bytes(agent: LocalAgent) -> int:
-    """Return the size of the journal."""
-    size = 0
-    for path in segments_of(agent):
-        with suppress(FileNotFoundError):  # flushed meanwhile
-            size += path.stat().st_size
-    return size
-
-
-async def start_ring(
-    stack: AsyncExitStack,
-    folder: Path,
-    names: Sequence[str],
-    definition: Mapping[str, object] = DEFINITION,
-    settings: Mapping[str, Mapping[str, Any]] | None = None,
-) -> LocalRing:
-    """Start agents that know the board. Each has an external Valkey, which outlives restarts."""
-    urls = {name: (await start_server(stack, folder / name, "--save", "")).url for name in names}
-    ring = LocalRing(names, folder=folder / "ring", redis_urls=urls, settings=settings)
-    await stack.enter_async_context(ring)
-    stack.callback(_kill, ring)
-    await call(f"{ring[names[0]].url}/v1/boards/{BOARD}", "PUT", definition)
-    await drain(*ring.agents.values())
-    return ring
-
-
-def _kill(ring: LocalRing) -> None:
-    """Kill the agents: a clean stop would flush data that is about to be deleted."""
-    for name, agent in ring.agents.items():
-        if agent.process is not None:
-            ring.kill(name)
-
-
-async def populate(ring: LocalRing, name: str, players: int, keys: int, at_ms: int) -> None:
-    """Restart an agent with a score for every player in every window, and with stored keys."""
-    await ring.stop(name)
-    database = ring[name].data_dir / DATABASE
-    await asyncio.to_thread(fill, database, _rows(database, players, keys, at_ms))
-    async with Redis.from_url(ring[name].redis_url) as redis:
-        await redis.delete(Keys().watermark)  # a rebuild is faster than following the whole log
-    await ring.start(name, START_S)
-    await drain(ring[name])
-
-
-def _rows(database: Path, players: int, keys: int, at_ms: int) -> Iterator[Row]:
-    state = state_in(database)
-    board = state.catalog.board(BOARD)
-    routes = WindowRouting(board.counted, state.marks, state.agent, at_ms).at(at_ms).open
-    inc, seq = state.inc, state.seq + 1
-    names = [requests.member(number).encode() for number in range(players)]
-    effects = tuple(Effect(route.shape, route.window, 1, 100, at_ms) for route in routes)
-    record = IdempotencyRecord(state.hlc, at_ms, bytes(8), board.generation, effects)
-    space, value = keys_space(BOARD, at_ms, board.generation), idempotency_record.pack(record)
-    for first in range(0, keys, players):
-        slot = slot_of_key(Kind.RECORD, b"old-%012d" % first, inc)
-        yield from (row_of((space, name, slot, *value, inc, seq)) for name in names[: keys - first])
-    slot = slot_of_replica(Kind.UP, inc)
-    for route in routes:
-        yield from (row_of((route.space, name, slot, 100, at_ms, b"", inc, seq)) for name in names)
+    rate: int
+    played: Played
+    cost: Cost
 
 
 @dataclass(slots=True)
-class Monitor:
-    """Samples an agent's memory and journal while `run` is running."""
+class System:
+    """The agents or the service, with the rounds that they have played."""
 
-    agent: LocalAgent
-    peak_bytes: int = 0
-    peak_journal_bytes: int = 0
-    segments: set[Path] = field(default_factory=set)
+    name: str
+    targets: tuple[Target, ...]
+    pids: tuple[int, ...]  # the first one serves HTTP
+    valkey_pids: tuple[int, ...]
+    rounds: list[Round] = field(default_factory=list)
+    serial: dict[str, list[Cost]] = field(default_factory=dict)  # by kind; first the warm-up
 
-    async def run(self) -> None:
-        """Sample until cancelled."""
-        while True:
-            self.peak_bytes = max(self.peak_bytes, self.agent.resident_bytes)
-            self.peak_journal_bytes = max(self.peak_journal_bytes, journal_bytes(self.agent))
-            self.segments.update(segments_of(self.agent))
-            await asyncio.sleep(POLL_S)
+    def cpu_us(self) -> tuple[float, float]:
+        """Return the CPU time so far of all processes, and of the one that serves HTTP."""
+        usages = [usage_of(pid) for pid in (*self.pids, *self.valkey_pids)]
+        return 1e6 * sum(each.main_s + each.children_s for each in usages), 1e6 * usages[0].main_s
 
-    @property
-    def flushes(self) -> int:
-        """The number of journal segments that were flushed since sampling began."""
-        return len(self.segments.difference(segments_of(self.agent)))
+    def cost_since(self, before: tuple[float, float], units: float) -> Cost:
+        """Return the CPU time per unit since an earlier `cpu_us`."""
+        total_us, main_us = self.cpu_us()
+        return Cost((total_us - before[0]) / units, (main_us - before[1]) / units, units)
 
-    def memory(self, name: str, keys: float) -> Figure:
-        """Return the peak memory, against its budget of 400 MiB plus 12 bytes per live key."""
-        budget = Aim(400 + 12 * keys / MIB, at_least=False)
-        return Figure(name, "MiB", (self.peak_bytes / MIB,), budget, note=f"{keys:,.0f} live keys")
+
+async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure CPU time per request, the highest rate within the limits, and latencies."""
+    players, keys = scale.mix_population, min(scale.mix_population, KEYS_MAX)
+    async with AsyncExitStack() as stack:
+        clients = stack.enter_context(Clients())
+        names = REGIONS[: scale.regions]
+        ring = await workload.start_ring(stack, folder, names, links=len(names) > 1)
+        populating = workload.populate(ring, players, keys, time.time_ns() // 1_000_000)
+        if len(names) == 1:
+            baseline, _ = await asyncio.gather(
+                start_postgres(stack, folder / "pg", players, keys), populating
+            )
+        else:
+            baseline = None
+            await populating
+            delay_links(ring)
+        agents = [*ring.agents.values()]
+        for agent in agents:
+            await workload.flushed(agent)
+        systems = [await _agents(agents), *([_service(baseline)] if baseline else [])]
+        turns = _Turns(systems, clients, scale, stack.enter_context(ExitStack()))
+        if scale.rate is None and len(names) == 1:
+            async for figure in turns.serial(agents[0], baseline):
+                yield figure
+        if scale.rate is not None:
+            for figure in await turns.at_rate(scale.rate):
+                yield figure
+        elif not scale.serial:
+            async for figure in turns.search():
+                yield figure
+
+
+def target_of(agent: LocalAgent) -> Target:
+    """Return the addresses of an agent with one shard."""
+    (key,) = agent.keys(f"{workload.BOARD}:{workload.SEASON['name']}")
+    return Target(agent.port, urlsplit(agent.redis_url).port or 0, key)
+
+
+async def _agents(agents: Sequence[LocalAgent]) -> System:
+    valkey_pids = []
+    for agent in agents:
+        async with Redis.from_url(agent.redis_url) as redis:
+            valkey_pids.append((await redis.info("server"))["process_id"])
+    pids = tuple(map(workload.pid_of, agents))
+    return System(AGENT, tuple(map(target_of, agents)), pids, tuple(valkey_pids))
+
+
+def _service(baseline: Postgres) -> System:
+    target = Target(baseline.service_port, baseline.valkey.port, RANKED_WINDOW)
+    return System(SERVICE, (target,), baseline.pids, (baseline.valkey.process.pid,))
+
+
+@dataclass(slots=True)
+class _Turns:
+    """Runs the systems alternately; the first is the agents."""
+
+    systems: list[System]
+    clients: Clients
+    scale: Scale
+    _suspended: ExitStack
+
+    def _switch_to(self, system: System) -> None:
+        """Resume a system, and suspend the other until its next turn."""
+        self._suspended.close()
+        others = [pid for each in self.systems if each is not system for pid in each.pids]
+        self._suspended.enter_context(suspended(*others))
+
+    def _figure(
+        self, name: str, unit: str, values: Sequence[Sequence[float]], aim: Aim | None = None
+    ) -> Figure:
+        """Build a figure from each system's values; `aim` applies to their ratio."""
+        own, *others = map(tuple, values)
+        if not others:
+            return Figure(name, unit, own)
+        return Figure(name, unit, own, aim, {SERVICE: others[0]}, SERVICE if aim else None)
+
+    async def serial(self, agent: LocalAgent, baseline: Postgres | None) -> AsyncIterator[Figure]:
+        """Measure the CPU time of each kind of request on one connection."""
+        for kind in (TOP, RANK, WRITE):
+            load = Load(serial_requests, (kind, self.scale.mix_population), 1, again=False)
+            for turn in (WARM_UP / 2, *[SERIAL_TURN] * ROUNDS):
+                for system in self.systems:
+                    self._switch_to(system)
+                    before, seconds = system.cpu_us(), turn * self.scale.seconds
+                    driven = await self.clients.drive(load.at(system.targets[0].port, seconds))
+                    cost = system.cost_since(before, driven.requests)
+                    system.serial.setdefault(kind, []).append(cost)
+            costs_us = [[cost.total_us for cost in each.serial[kind][1:]] for each in self.systems]
+            yield self._figure(f"CPU per {kind}, one at a time", "µs", costs_us, CPU_AIMS.get(kind))
+        costs_us = []
+        for system in self.systems:
+            self._switch_to(system)
+            before, writes = system.cpu_us(), system.serial[WRITE]
+            await (
+                baseline.checkpoint()
+                if baseline and system.name == SERVICE
+                else workload.flushed(agent)
+            )
+            deferred = system.cost_since(before, sum(cost.units for cost in writes))
+            costs_us.append([cost.total_us + deferred.total_us for cost in writes[1:]])
+        yield self._figure("CPU per write, with the next flush or checkpoint", "µs", costs_us)
+
+    async def search(self) -> AsyncIterator[Figure]:
+        """Find each system's highest rate, then compare latencies at half of the last one's."""
+        searches = [RateSearch(FIRST_RATE // self.scale.regions) for _ in self.systems]
+        for _ in range(SEARCH_ROUNDS):
+            for system, search in zip(self.systems, searches, strict=True):
+                search.record((await self._play(system, search.rate)).played.holds)
+        highest = [search.highest for search in searches]
+        name = f"highest rate within the limits, {self.scale.mix_population:,} players"
+        name += f", {self.scale.regions} regions" if self.scale.regions > 1 else ", 1 region"
+        yield self._figure(name, "results/s", [[rate] for rate in highest], RATE_AIM)
+        if not all(highest):
+            raise LoadError("no rate was within the limits; is the machine busy?")
+        near_limit = [
+            sorted((r for r in system.rounds if r.rate <= rate and r.played.holds), key=_rate)[
+                -ROUNDS:
+            ]
+            for system, rate in zip(self.systems, highest, strict=True)
+        ]
+        costs_us = [[each.cost.total_us for each in rounds] for rounds in near_limit]
+        yield self._figure("CPU per result and its reads near the highest rate", "µs", costs_us)
+        if self.systems[0].serial:
+            for figure in _unit_costs(self.systems[0], near_limit[0]):
+                yield figure
+        for figure in await self.at_rate(highest[-1] // 2):
+            yield figure
+
+    async def at_rate(self, rate: int) -> list[Figure]:
+        """Measure latencies and CPU time at one rate."""
+        for _ in range(ROUNDS):
+            for system in self.systems:
+                await self._play(system, rate)
+        rounds, figures = [system.rounds[-ROUNDS:] for system in self.systems], []
+        for kind in P99_LIMITS_MS:
+            medians = [[each.played.latency_ms(kind, 0.5) for each in own] for own in rounds]
+            p99 = [[pooled([each.played for each in own]).latency_ms(kind, 0.99)] for own in rounds]
+            name, aim = f"{kind} at {rate} results/s", MEDIAN_AIM if kind == RANK else None
+            figures.append(self._figure(f"{name}, median", "ms", medians, aim))
+            figures.append(self._figure(f"{name}, p99", "ms", p99))
+        costs_us = [[each.cost.total_us for each in own] for own in rounds]
+        name = f"CPU per result and its reads at {rate} results/s"
+        return [*figures, self._figure(name, "µs", costs_us)]
+
+    async def _play(self, system: System, rate: int) -> Round:
+        warm_up_s, seconds = WARM_UP * self.scale.seconds, TURN * self.scale.seconds
+        mix = Mix(system.targets, self.scale.mix_population, rate, warm_up_s + seconds)
+        self._switch_to(system)
+        before = system.cpu_us()
+        played = await self.clients.run(play, mix)
+        requests = sum(len(played.samples[kind]) for kind in PER_RESULT)
+        results = requests / sum(PER_RESULT.values())
+        cost = system.cost_since(before, results)
+        measured = played.between(played.began_s + warm_up_s)
+        system.rounds.append(Round(rate, measured, cost))
+        print(
+            f"  {system.name} at {rate} results/s {measured};"
+            f" CPU per result {cost.total_us:.0f} µs,"
+            f" client {played.client_cpu_s * 1e6 / results:.0f} µs",
+            file=sys.stderr,
+        )
+        return system.rounds[-1]
+
+
+def _rate(round_: Round) -> int:
+    return round_.rate
+
+
+def _unit_costs(agent: System, rounds: Sequence[Round]) -> Iterator[Figure]:
+    """Split the main process's CPU time in the mix in proportion to the serial costs."""
+    serial_us = {
+        kind: fmean(cost.main_us for cost in costs[1:]) for kind, costs in agent.serial.items()
+    }
+    serial_result_us = sum(PER_RESULT[kind] * serial_us[kind] for kind in PER_RESULT)
+    for name, cost_us in (
+        (RESULT_COST, serial_us[WRITE] * PER_RESULT[WRITE]),
+        (READ_COST, serial_us[RANK] + serial_us[TOP]),
+    ):
+        yield Figure(name, "µs", tuple(cost_us * r.cost.main_us / serial_result_us for r in rounds))

@@ -12,12 +12,14 @@ from pathlib import Path
 from bench import requests
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
-from bench.world import NEW, Scale
-from bench.writes import BATCH, BATCH_CONNECTIONS
+from bench.scale import Scale
+from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
 from cluster.local_ring.ring import LocalRing
 
+NEW = BoardSpec("new", "sum", ties="member")
+BATCH, BATCH_CONNECTIONS = 100, 16
 BASELINE = "batches of 100"
 WRITE_S_MAX = 3_600.0
 SHUFFLE_PRIME = 7_368_787
@@ -51,7 +53,7 @@ async def imports(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 async def _write(agent: LocalAgent, rows: int) -> float:
-    arguments = (NEW.name, False, BATCH, 0, rows // BATCH)
+    arguments = (NEW.name, BATCH, rows // BATCH)
     load = Load(requests.new_batches, arguments, BATCH_CONNECTIONS, again=False)
     with Clients() as clients:
         driven = await clients.drive(load.at(agent.port, WRITE_S_MAX))

@@ -1,8 +1,8 @@
-"""A fast client for HTTP and RESP: N connections with one open request each.
+"""A fast client for HTTP: N connections with one open request each.
 
 It runs in a process of its own and does as little as possible per answer (find its end, send the
 next prepared request), so that what is measured is the server.
-A status other than 200, or a RESP error, ends the run.
+A status other than 200 ends the run.
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle
 from math import inf
-from typing import cast
+from typing import TypeVar, cast
 
 import uvloop
 
 CONNECT_S = 10.0
 BUSY_PAUSE_S = 0.02
 _BUSY = b"HTTP/1.1 503"
+Argument = TypeVar("Argument")
+Result = TypeVar("Result")
 
 
 class LoadError(Exception):
@@ -36,7 +38,6 @@ class Load:
 
     build: makes the requests, in the client's process (so it must be importable there).
     arguments: of `build`.
-    replies: how many RESP lines end one answer; 0 for HTTP.
     again: start over when all requests were sent; else that ends the run.
     per_s: requests per second at most. Latency then counts from when a request was due.
     tolerates_busy: after a 503, pause and send another request; its latency includes the wait.
@@ -45,7 +46,6 @@ class Load:
     build: Callable[..., Iterable[bytes]]
     arguments: tuple[object, ...]
     connections: int = 64
-    replies: int = 0
     again: bool = True
     per_s: float = inf
     tolerates_busy: bool = False
@@ -154,9 +154,7 @@ class _Run:
         self._seconds = load.seconds
         self._open = load.connections
         self._interval_s, self._due = 1 / load.per_s, 0.0
-        self.complete: Callable[[bytes], bool] = partial(_http_complete, load.tolerates_busy)
-        if load.replies:
-            self.complete = _resp_complete(load.replies)
+        self.complete: Callable[[bytes], bool] = partial(http_complete, load.tolerates_busy)
         self.latencies: list[float] = []
         self._ended = ended
 
@@ -193,7 +191,12 @@ class _Run:
             self._ended.set_exception(error)
 
 
-def _http_complete(tolerates_busy: bool, data: bytes) -> bool:
+def http_complete(tolerates_busy: bool, data: bytes) -> bool:
+    """Return whether `data` holds a whole response.
+
+    Raises:
+        LoadError: its status is neither 200 nor a tolerated 503.
+    """
     head = data.find(b"\r\n\r\n")
     if head < 0:
         return False
@@ -202,15 +205,6 @@ def _http_complete(tolerates_busy: bool, data: bytes) -> bool:
     at = data.find(b"Content-Length: ", 0, head)
     length = int(data[at + 16 : data.find(b"\r\n", at)])
     return len(data) >= head + 4 + length
-
-
-def _resp_complete(lines: int) -> Callable[[bytes], bool]:
-    def complete(data: bytes) -> bool:
-        if data.startswith(b"-"):
-            raise LoadError(data[:300].decode(errors="replace"))
-        return data.count(b"\r\n") >= lines
-
-    return complete
 
 
 async def _drive(load: Load) -> Driven:
@@ -258,4 +252,8 @@ class Clients:
         Raises:
             LoadError: the server refused a request or closed a connection.
         """
-        return await asyncio.get_running_loop().run_in_executor(self._pool, _in_process, load)
+        return await self.run(_in_process, load)
+
+    async def run(self, client: Callable[[Argument], Result], argument: Argument) -> Result:
+        """Run a blocking client in the client's process."""
+        return await asyncio.get_running_loop().run_in_executor(self._pool, client, argument)

@@ -25,12 +25,12 @@ from agent.crdt.idempotency_record import IdempotencyRecord
 from agent.crdt.slot import Kind, slot_of_key
 from agent.entry import rfc3339
 from agent.store.lock import DATABASE
-from bench import game
-from bench.delayed_ring import DELAYS_S, REGIONS, UNFLUSHED_BYTES_MAX
+from bench import workload
+from bench.delayed_ring import DELAYS_S, REGIONS
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import LoadError
-from bench.world import Scale
+from bench.scale import Scale
 from cluster.local_ring.ring import LocalRing
 
 MEASURED, HEALTHY, ABSENT = REGIONS
@@ -106,15 +106,15 @@ class _Run:
             for caller, callee in (pair, pair[::-1]):
                 ring[callee].proxies[0].delay(delay_s, ring[caller].source)
         await self._advance(0)
-        await game.call(f"{ring[MEASURED].url}/v1/boards/{game.BOARD}", "PUT", DEFINITION)
-        await game.drain(*ring.agents.values())
+        await workload.call(f"{ring[MEASURED].url}/v1/boards/{workload.BOARD}", "PUT", DEFINITION)
+        await workload.drain(*ring.agents.values())
 
     async def play(self, waiting: int) -> float:
         """Play one round with this many expired keys stored; returns the peak memory in MiB."""
         reachable = (MEASURED, HEALTHY) if waiting else REGIONS
         await self._advance(ROUND_MS)
         await self._until_stored(waiting, *reachable)
-        monitor = game.Monitor(self.ring[MEASURED])
+        monitor = workload.Monitor(self.ring[MEASURED])
         sampling = asyncio.create_task(monitor.run())
         try:
             for number in range(self.facts_max // BATCH):
@@ -123,11 +123,10 @@ class _Run:
                 if waiting and not number:  # a retry across the partition
                     await self._write(ABSENT, entries)
             await self._until_stored(waiting + self.facts_max, *reachable)
-            while game.journal_bytes(monitor.agent) > UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110
-                await asyncio.sleep(game.POLL_S)
+            await workload.flushed(monitor.agent)
         finally:
             sampling.cancel()
-        return monitor.peak_bytes / game.MIB
+        return monitor.peak_bytes / workload.MIB
 
     async def heal(self) -> float:
         """Heal the links and check all totals; returns the seconds until every key is deleted."""
@@ -136,9 +135,11 @@ class _Run:
         self.ring.heal()
         await self._until_stored(0, *REGIONS)
         seconds = time.monotonic() - began
-        await game.drain(*self.ring.agents.values())
+        await workload.drain(*self.ring.agents.values())
         for name, agent in self.ring.agents.items():
-            page = await game.call(f"{agent.url}/v1/boards/{game.BOARD}/entries?limit={PLAYERS}")
+            page = await workload.call(
+                f"{agent.url}/v1/boards/{workload.BOARD}/entries?limit={PLAYERS}"
+            )
             if {each["member"]: each["score"] for each in page["entries"]} != self._totals:
                 raise LoadError(f"totals are wrong in {name} after the outage")
         return seconds
@@ -158,11 +159,11 @@ class _Run:
             database = agent.data_dir / DATABASE
             await asyncio.to_thread(fill, database, _records(database, stored, first_ms))
         began = time.monotonic()
-        await self.ring.start(MEASURED, game.START_S)
+        await self.ring.start(MEASURED, workload.START_S)
         seconds = time.monotonic() - began
         await self._write(MEASURED, [self._result()])
         await self._until_stored(stored + 1, MEASURED)
-        return seconds, agent.resident_bytes / game.MIB
+        return seconds, agent.resident_bytes / workload.MIB
 
     def _result(self) -> dict[str, Any]:
         member, amount = f"player-{self._random.randrange(PLAYERS)}", self._random.randrange(1, 999)
@@ -171,7 +172,7 @@ class _Run:
         return {"member": member, "add": amount, "key": key, "at": self._now_ms}
 
     async def _write(self, name: str, entries: list[dict[str, Any]]) -> None:
-        url = f"{self.ring[name].url}/v1/boards/{game.BOARD}/entries"
+        url = f"{self.ring[name].url}/v1/boards/{workload.BOARD}/entries"
         async with self.session.post(url, json={"entries": entries}) as response:
             if response.status != 200:
                 raise LoadError(f"{name} rejected a write: {await response.text()}")
@@ -180,13 +181,13 @@ class _Run:
         self._now_ms += ms
         for agent in self.ring.agents.values():
             if agent.process is not None:
-                await game.call(f"{agent.url}/v1/clock", "POST", {"now": rfc3339(self._now_ms)})
+                await workload.call(f"{agent.url}/v1/clock", "POST", {"now": rfc3339(self._now_ms)})
 
     async def _until_stored(self, keys: int, *names: str) -> None:
-        async with asyncio.timeout(game.START_S):
+        async with asyncio.timeout(workload.START_S):
             for name in names:
-                while await game.metric(self.ring[name], "tallyring_facts") != keys:  # noqa: ASYNC110
-                    await asyncio.sleep(game.POLL_S)
+                while await workload.metric(self.ring[name], "tallyring_facts") != keys:  # noqa: ASYNC110
+                    await asyncio.sleep(workload.POLL_S)
 
 
 def _records(database: Path, keys: int, first_ms: int) -> Iterator[Row]:
@@ -195,7 +196,7 @@ def _records(database: Path, keys: int, first_ms: int) -> Iterator[Row]:
     inc, seq = state.inc, state.seq + 1
     for bucket in range(STORED_BUCKETS):
         at_ms = first_ms + bucket * RECORD_BUCKET_MS
-        space = keys_space(game.BOARD, at_ms, 0)
+        space = keys_space(workload.BOARD, at_ms, 0)
         value = idempotency_record.pack(IdempotencyRecord(state.hlc, at_ms, bytes(8), 0, ()))
         for number in range(bucket, keys, STORED_BUCKETS):
             slot = slot_of_key(Kind.RECORD, b"%016d" % number, inc)

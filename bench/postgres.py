@@ -17,10 +17,10 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.game import call
 from bench.postgres_service import TIE_BITS, WINDOWS
+from bench.workload import SCORE_STEP, SCORES, call
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
+from cluster.local_ring.rank_servers import Server, start_server
 
 # Debian keeps the server's programs out of the path.
 PLACES = "/usr/lib/postgresql/*/bin"
@@ -35,7 +35,8 @@ CREATE TABLE rank_outbox (
     id bigserial PRIMARY KEY, player text, scores bigint[], reached_ms bigint
 );
 INSERT INTO totals
-    SELECT 'm' || lpad((number / 3)::text, 8, '0'), 1 + number % 3, 100, 0
+    SELECT 'm' || lpad((number / 3)::text, 8, '0'), 1 + number % 3,
+        1 + (number / 3)::bigint * {score_step} % {scores}, 0
     FROM generate_series(0, 3 * {players} - 1) number;
 INSERT INTO results
     SELECT 'm' || lpad((number % {players})::text, 8, '0'), 'old-' || number, 1, 0
@@ -55,7 +56,10 @@ SETTINGS = {
     "enable_seqscan": "off",  # the outbox is empty whenever a plan is made
 }
 FILL_RANKS = """
-for n = ARGV[1], ARGV[2] - 1 do redis.call('ZADD', KEYS[1], ARGV[3], string.format('m%08d', n)) end
+for n = ARGV[1], ARGV[2] - 1 do
+    local score = (1 + n * ARGV[3] % ARGV[4]) * 2 ^ ARGV[5]
+    redis.call('ZADD', KEYS[1], score, string.format('m%08d', n))
+end
 """
 FILL_STEP = 100_000
 RESULTS = """
@@ -92,13 +96,18 @@ class Postgres:
     port: int
     players: int
     service_port: int
-    pids: tuple[int, ...]  # of the server and the service
+    pids: tuple[int, ...]  # of the service and the server
+    valkey: Server
 
     async def drain(self) -> float:
         """Wait until the service's Valkey has all results; returns the seconds that took."""
         began = time.monotonic()
         await call(f"http://127.0.0.1:{self.service_port}/drained")
         return time.monotonic() - began
+
+    async def checkpoint(self) -> None:
+        """Write all changed pages to disk."""
+        await call(f"http://127.0.0.1:{self.service_port}/checkpoint", "POST")
 
     def results_per_s(self, size: int, clients: int, seconds: float) -> float:
         """Results a second, `size` in a transaction."""
@@ -121,20 +130,24 @@ async def start_postgres(
     programs, port, service_port = _programs(), free_port(), free_port()
     if programs is None:
         return None
-    schema = SCHEMA.format(players=players, keys=keys)
+    schema = SCHEMA.format(players=players, keys=keys, score_step=SCORE_STEP, scores=SCORES)
     server_pid = await asyncio.to_thread(_start, stack, programs, folder, port, schema)
     valkey = await start_server(stack, folder / "valkey", "--save", "")
     for window in WINDOWS:
         for first in range(0, players, FILL_STEP):
             last = min(first + FILL_STEP, players)
-            await valkey.ask("EVAL", FILL_RANKS, 1, window, first, last, 100 << TIE_BITS)
+            await valkey.ask(
+                "EVAL", FILL_RANKS, 1, window, first, last, SCORE_STEP, SCORES, TIE_BITS
+            )
     dsn = f"postgresql://{SUPERUSER}@/postgres?host={folder}&port={port}"
     service = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "bench.postgres_service", str(service_port), dsn, valkey.url
     )
     stack.push_async_callback(service.wait)
     stack.callback(service.kill)
-    started = Postgres(programs, folder, port, players, service_port, (server_pid, service.pid))
+    started = Postgres(
+        programs, folder, port, players, service_port, (service.pid, server_pid), valkey
+    )
     async with asyncio.timeout(START_S):
         await started.drain()
     return started

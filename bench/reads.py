@@ -16,7 +16,7 @@ from bench import requests
 from bench.direct_reader import direct_reader
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
-from bench.world import Scale
+from bench.scale import Scale
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
 from cluster.local_ring.rank_servers import cluster
@@ -29,9 +29,9 @@ QUERIES = {"exact": "?exact=true", "estimated": "?exact=false"}
 AIMS = {4: {"exact": 0.7}, 16: {"exact": 0.4, "estimated": 0.6}}
 
 
-async def reads(folder: Path, scale: Scale) -> list[Figure]:
+async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure each configuration in alternating rounds with one shard on one Valkey."""
-    members, figures = min(MEMBERS, scale.population), []
+    members = min(MEMBERS, scale.population)
 
     async def measure(*targets: tuple[LocalAgent, str]) -> list[tuple[float, ...]]:
         rounds = []
@@ -51,12 +51,10 @@ async def reads(folder: Path, scale: Scale) -> list[Figure]:
             if (source := scale.compare_with) is not None:
                 async with _baseline(folder / "baseline", source, members) as old:
                     now, then = await measure(reference, (old, QUERIES["exact"]))
-                figures.append(
-                    Figure(name, "reads/s", now, Aim(1.5), {source.name: then}, source.name)
-                )
+                yield (Figure(name, "reads/s", now, Aim(1.5), {source.name: then}, source.name))
             else:
-                figures.append(Figure(name, "reads/s", (await measure(reference))[0]))
-            figures.append(await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2))
+                yield (Figure(name, "reads/s", (await measure(reference))[0]))
+            yield (await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2))
             for servers in ("one Valkey", "Cluster"):
                 for shards, aims in AIMS.items():
                     queries = {mode: QUERIES[mode] for mode in aims}
@@ -69,7 +67,7 @@ async def reads(folder: Path, scale: Scale) -> list[Figure]:
                     for mode, rate in zip(queries, rates, strict=True):
                         aim = Aim(aims[mode]) if mode in aims and not clustered else None
                         name = f"rank reads, {shards} shards, {servers}, {mode}"
-                        figures.append(
+                        yield (
                             Figure(
                                 name,
                                 "reads/s",
@@ -79,7 +77,6 @@ async def reads(folder: Path, scale: Scale) -> list[Figure]:
                                 "1 shard" if aim else None,
                             )
                         )
-    return figures
 
 
 @asynccontextmanager

@@ -12,12 +12,12 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from bench import game
+from bench import workload
 from bench.figures import Aim, Figure
-from bench.game import BATCH, drain, match_results
 from bench.load import Clients
+from bench.scale import Scale
 from bench.usage import usage_of
-from bench.world import Scale
+from bench.workload import BATCH, drain, match_results
 from cluster.local_ring.rank_servers import start_server
 
 THIS_TREE = Path(__file__).resolve().parent.parent
@@ -39,7 +39,7 @@ async def peer(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 async def _receiver_cost_s(folder: Path, scale: Scale, tree: Path) -> float:
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
-        ring = await game.start_ring(stack, folder, ("writer",))
+        ring = await workload.start_ring(stack, folder, ("writer",))
         ring.use_redis("peer", (await start_server(stack, folder / "peer", "--save", "")).url)
         receiver = await ring.add("peer", start=False)
         process = await asyncio.create_subprocess_exec(
@@ -50,16 +50,16 @@ async def _receiver_cost_s(folder: Path, scale: Scale, tree: Path) -> float:
         )
         stack.push_async_callback(process.wait)
         stack.callback(process.kill)
-        await game.call(f"{receiver.url}/readyz")
+        await workload.call(f"{receiver.url}/readyz")
         await drain(*ring.agents.values())
         before = usage_of(process.pid)
         load = replace(match_results(scale.population, 1), per_s=PEER_RESULTS_PER_S / BATCH)
         driven = await clients.drive(load.at(ring["writer"].port, PEER_TURN * scale.seconds))
-        unflushed = set(game.segments_of(receiver))
+        unflushed = set(workload.segments_of(receiver))
         await drain(*ring.agents.values())
-        unflushed |= {path for path in game.segments_of(receiver) if path.stat().st_size > 4096}
-        while unflushed.intersection(game.segments_of(receiver)):  # noqa: ASYNC110
-            await asyncio.sleep(game.POLL_S)
+        unflushed |= {path for path in workload.segments_of(receiver) if path.stat().st_size > 4096}
+        while unflushed.intersection(workload.segments_of(receiver)):  # noqa: ASYNC110
+            await asyncio.sleep(workload.POLL_S)
         cost = usage_of(process.pid).per(driven.requests * BATCH, before)
         return cost.main_s + cost.children_s
 
@@ -68,7 +68,7 @@ async def regions(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Load three regions at once; one result in each batch is also sent to another region."""
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients(len(REGIONS)))
-        agents = [*(await game.start_ring(stack, folder, REGIONS)).agents.values()]
+        agents = [*(await workload.start_ring(stack, folder, REGIONS)).agents.values()]
         stopped = partial(int, time.time() * 1000)  # a retry repeats its `at`
         loads = [
             match_results(

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any
+from math import inf
 
 import pytest
 
-from bench import requests
+from bench import mix, requests
 from bench.figures import Aim, Figure
+from bench.game import SEARCH_ROUNDS
 from bench.load import Clients, Load, LoadError
+from bench.rate_search import RateSearch
 
 
 def test_a_ratio_is_the_median_of_the_rounds() -> None:
@@ -23,32 +25,6 @@ def test_a_ratio_is_the_median_of_the_rounds() -> None:
 @pytest.mark.parametrize(("at_least", "value", "met"), [(True, 9, False), (False, 9, True)])
 def test_an_aim_has_a_direction(at_least: bool, value: float, met: bool) -> None:
     assert Aim(10, at_least=at_least).met(value) is met
-
-
-def test_both_forms_of_a_batch_say_the_same() -> None:
-    (http,) = requests.new_batches("b", False, 2, 7, 1)
-    head, _, body = http.partition(b"\r\n\r\n")
-    assert head.startswith(b"POST /v1/boards/b/entries HTTP/1.1\r\n")
-    assert f"Content-Length: {len(body)}".encode() in head
-    members = [entry["member"] for entry in json.loads(body)["entries"]]
-    (resp,) = requests.new_batches("b", True, 2, 7, 1)
-    assert resp.count(b"ZINCRBY") == len(members) == 2
-    assert all(member.encode() in resp for member in members)
-
-
-def test_with_and_without_keys_the_entries_are_the_same() -> None:
-    def entries(*arguments: Any) -> list[dict[str, Any]]:
-        bodies = [made.partition(b"\r\n\r\n")[2] for made in requests.keyed_batches(*arguments)]
-        return [entry for body in bodies for entry in json.loads(body)["entries"]]
-
-    plain, keyed = entries("b", False, 2, None, 3, 7), entries("b", True, 2, None, 3, 7)
-    assert [{"member": each["member"], "add": each["add"]} for each in keyed] == plain
-    assert len({each["member"] for each in keyed}) == len({each["key"] for each in keyed}) == 6
-    others = entries("b", True, 2, None, 3, 8)
-    assert {each["key"] for each in keyed}.isdisjoint(each["key"] for each in others)
-    assert len({each["member"] for each in entries("b", True, 4, 2, 3, 7)}) == 2
-    (single,) = requests.keyed_batches("b", True, 1, 1, 1, 7)
-    assert "entries" not in json.loads(single.partition(b"\r\n\r\n")[2])
 
 
 @pytest.mark.parametrize("status", ["200 OK", "500 No"])
@@ -64,7 +40,7 @@ async def test_the_client_counts_answers_and_ends_at_an_error(status: str) -> No
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    load = Load(requests.counter, ("c",), connections=4).at(port, 0.1)
+    load = Load(requests.new_batches, ("b", 1, 1), connections=4).at(port, 0.1)
     async with server:
         with Clients() as clients:
             if status == "200 OK":
@@ -85,3 +61,39 @@ def test_a_region_retries_exactly_one_result_of_another_per_batch():
 
     for own, other in zip(batches(0, 1), batches(1, 2), strict=True):
         assert [entry for entry in own if entry in other] == [other[0]]
+
+
+def search_for(limit, spoiled=()):
+    search = RateSearch(450)
+    for number in range(SEARCH_ROUNDS):
+        search.record(search.rate <= limit and number not in spoiled)
+    return search.highest
+
+
+@pytest.mark.parametrize("limit", [100, 300, 500, 800, 1_500])
+@pytest.mark.parametrize("spoiled", [(), (0,), (1,), (4,), (8,)])
+def test_rate_search_ends_just_below_the_limit_despite_a_spoiled_round(limit, spoiled):
+    assert 0.8 * limit <= search_for(limit, spoiled) <= limit
+
+
+def test_rate_search_ignores_one_lucky_round():
+    search = RateSearch(0, [(400, True), (440, False), (440, False), (480, True)])
+    assert search.highest == 400
+    assert search_for(0) == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "latencies_s", "holds"),
+    [
+        (mix.RANK, [0.5], True),
+        (mix.RANK, [0.031] * 3, False),
+        (mix.WRITE, [0.099] * 3, True),
+        (mix.AGE, [1.1] * 3, False),
+        (mix.TOP, [inf], False),
+    ],
+)
+def test_a_round_holds_within_the_p99_limits_and_without_failures(kind, latencies_s, holds):
+    samples = {each: [mix.Sample(1, 0.001)] * 200 for each in mix.P99_LIMITS_MS}
+    samples[kind] += [mix.Sample(0, latency_s) for latency_s in latencies_s]
+    assert mix.Played(samples).holds is holds
+    assert mix.Played(samples).between(1).holds

@@ -1,0 +1,309 @@
+"""An open-loop client that sends a game's mix of requests at Poisson arrival times.
+
+Latency counts from the planned arrival, so a stall is charged to every request that it delays.
+The client uses `select` instead of an event loop: it costs less CPU time, and its timers are not
+rounded to milliseconds, which would add to every latency and hide differences between servers.
+"""
+
+from __future__ import annotations
+
+import gc
+import socket
+import time
+from collections import deque
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from math import inf
+from pathlib import Path
+from random import Random
+from select import select
+from typing import NamedTuple
+
+from bench import requests
+from bench.load import LoadError, http_complete, percentile_ms
+from bench.workload import BOARD
+
+WRITE, TOP, RANK, AGE = "write", "top-100 page", "rank with neighbors", "rank age"
+RESULTS_PER_WRITE, READS_PER_RESULT = 4, 3.5
+PER_RESULT = {WRITE: 1 / RESULTS_PER_WRITE, TOP: READS_PER_RESULT / 2, RANK: READS_PER_RESULT / 2}
+P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000}
+CONNECTIONS = 64  # per region
+MARKER_S = 0.05  # between writes that include a new member, whose rank age is measured
+POLL_S = 0.02  # between looks for those members in Valkey; the resolution of rank age
+BACKLOG_S_MAX = 2.0  # a request that waits this long for a connection ends the round
+DRAIN_S_MAX = 120.0
+_ENTRIES = f"/v1/boards/{BOARD}/entries"
+_RESULT = b'{"member":"%b","add":%d,"key":"%016x","at":%d}'
+_TOP = requests.http("GET", f"{_ENTRIES}?limit=100")
+_RANK = requests.http("GET", f"{_ENTRIES}/{requests.MEMBER}?neighbors=2")
+_MEMBER = requests.MEMBER.encode()
+
+
+class Target(NamedTuple):
+    """A region's HTTP port, and the Valkey port and sorted set in which its ranks appear."""
+
+    port: int
+    valkey_port: int
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class Mix:
+    """One round. Player n writes and reads in region n modulo the number of targets.
+
+    stop_file: the round ends early when this file exists.
+    """
+
+    targets: tuple[Target, ...]
+    players: int
+    results_per_s: float
+    seconds: float
+    stop_file: Path | None = None
+
+
+class Sample(NamedTuple):
+    """A request's planned arrival (`time.monotonic`) and latency, which is infinite if it failed.
+
+    For AGE: a write's acknowledgement, and the time until a region ranked it.
+    """
+
+    at_s: float
+    latency_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Played:
+    """The samples of a round by kind, and the client's own CPU time."""
+
+    samples: dict[str, list[Sample]]
+    began_s: float = 0.0
+    client_cpu_s: float = 0.0
+
+    def between(self, first_s: float, last_s: float = inf) -> Played:
+        """Return the samples of an interval."""
+        return Played(
+            {
+                kind: [sample for sample in samples if first_s <= sample.at_s < last_s]
+                for kind, samples in self.samples.items()
+            }
+        )
+
+    def latency_ms(self, kind: str, share: float) -> float:
+        """Return a percentile; infinite without samples."""
+        ordered = sorted(sample.latency_s for sample in self.samples[kind])
+        return percentile_ms(ordered, share) if ordered else inf
+
+    @property
+    def failures(self) -> int:
+        """The number of requests that were rejected or could not be sent."""
+        return sum(each.latency_s == inf for kind in PER_RESULT for each in self.samples[kind])
+
+    @property
+    def holds(self) -> bool:
+        """Whether no request failed and every p99 is within its limit."""
+        return not self.failures and all(
+            self.latency_ms(kind, 0.99) <= limit_ms for kind, limit_ms in P99_LIMITS_MS.items()
+        )
+
+    def __str__(self) -> str:
+        latencies = ", ".join(
+            f"{kind} {self.latency_ms(kind, 0.5):.1f}/{self.latency_ms(kind, 0.99):.0f}"
+            for kind in P99_LIMITS_MS
+        )
+        verdict = "holds" if self.holds else "misses"
+        return f"{verdict}; p50/p99 ms: {latencies}; {self.failures} failed"
+
+
+def pooled(rounds: Sequence[Played]) -> Played:
+    """Return the samples of several rounds as one."""
+    return Played(
+        {kind: [s for each in rounds for s in each.samples[kind]] for kind in P99_LIMITS_MS}
+    )
+
+
+def request_of(kind: str, random: Random, players: range, marker: bytes = b"") -> bytes:
+    """Build a request for random players; in a write, `marker` replaces the first of them."""
+    if kind == TOP:
+        return _TOP
+    if kind == RANK:
+        return _RANK % random.choice(players)
+    members = [_MEMBER % number for number in random.choices(players, k=RESULTS_PER_WRITE)]
+    members[0] = marker or members[0]
+    at_ms = time.time_ns() // 1_000_000
+    results = (
+        _RESULT % (member, random.randrange(1, 100), random.getrandbits(64), at_ms)
+        for member in members
+    )
+    return requests.http("POST", _ENTRIES, b'{"entries":[%b]}' % b",".join(results))
+
+
+def serial_requests(kind: str, players: int) -> Iterable[bytes]:
+    """Return endless requests of one kind, for `Load`."""
+    random = Random()
+    return iter(lambda: request_of(kind, random, range(players)), None)
+
+
+@dataclass(slots=True)
+class _Region:
+    """The client's connections to one region."""
+
+    players: range
+    key: str
+    idle: deque[socket.socket]
+    valkey: socket.socket
+    waiting: deque[_Call] = field(default_factory=deque)  # for an idle connection
+    unranked: dict[bytes, float] = field(default_factory=dict)  # marker -> its acknowledgement
+    polled: list[bytes] = field(default_factory=list)  # the markers of the open ZMSCORE
+    reply: bytes = b""
+
+
+@dataclass(slots=True)
+class _Call:
+    region: _Region
+    kind: str
+    planned_s: float
+    request: bytes
+    marker: bytes
+    response: bytes = b""
+
+
+class _Round:
+    """Sends the requests of a `Mix` and collects their samples."""
+
+    def __init__(self, mix: Mix, regions: list[_Region]) -> None:
+        self._mix, self._regions, self._random = mix, regions, Random()
+        self._calls: dict[socket.socket, _Call] = {}
+        self._polls: dict[socket.socket, _Region] = {}
+        self._marker_s = 0.0
+        self.samples: dict[str, list[Sample]] = {kind: [] for kind in P99_LIMITS_MS}
+
+    def run(self, began_s: float) -> None:
+        """Send until the time is up, then wait for all responses and markers."""
+        mix, per_result = self._mix, sum(PER_RESULT.values())
+        planned_s = poll_s = began_s
+        end_s = began_s + mix.seconds
+        while planned_s < end_s or self._calls or any(each.unranked for each in self._regions):
+            now_s = time.monotonic()
+            while planned_s <= now_s and planned_s < end_s:
+                self._arrive(planned_s, self._random.random() * per_result)
+                planned_s += self._random.expovariate(mix.results_per_s * per_result)
+            if poll_s <= now_s:
+                poll_s = now_s + POLL_S
+                self._poll()
+                if self._abandon_backlog(now_s) or (mix.stop_file and mix.stop_file.exists()):
+                    end_s = min(end_s, now_s)
+                if now_s > end_s + DRAIN_S_MAX:
+                    raise LoadError(f"responses or ranks are missing after {DRAIN_S_MAX:.0f} s")
+            wake_s = min(planned_s, poll_s) if planned_s < end_s else poll_s
+            timeout_s = max(0.0, wake_s - time.monotonic())
+            for connection in select([*self._calls, *self._polls], (), (), timeout_s)[0]:
+                if not (data := connection.recv(65_536)):
+                    raise LoadError("the server closed a connection")
+                if connection in self._calls:
+                    self._receive(connection, data)
+                else:
+                    self._receive_scores(self._polls[connection], data)
+
+    def _arrive(self, planned_s: float, draw: float) -> None:
+        region, marker = self._random.choice(self._regions), b""
+        kind = (
+            WRITE
+            if draw < PER_RESULT[WRITE]
+            else TOP
+            if draw < PER_RESULT[WRITE] + PER_RESULT[TOP]
+            else RANK
+        )
+        if kind == WRITE and planned_s >= self._marker_s:
+            self._marker_s = planned_s + MARKER_S
+            marker = b"new-%012x" % self._random.getrandbits(48)
+        request = request_of(kind, self._random, region.players, marker)
+        region.waiting.append(_Call(region, kind, planned_s, request, marker))
+        self._send(region)
+
+    def _send(self, region: _Region) -> None:
+        if region.waiting and region.idle:
+            connection, call = region.idle.popleft(), region.waiting.popleft()
+            self._calls[connection] = call
+            connection.sendall(call.request)
+
+    def _receive(self, connection: socket.socket, data: bytes) -> None:
+        call = self._calls[connection]
+        call.response += data
+        if not http_complete(True, call.response):
+            return
+        now_s, succeeded = time.monotonic(), call.response.startswith(b"HTTP/1.1 200")
+        latency_s = now_s - call.planned_s if succeeded else inf
+        self.samples[call.kind].append(Sample(call.planned_s, latency_s))
+        if call.marker and succeeded:
+            for region in self._regions:
+                region.unranked[call.marker] = now_s
+        del self._calls[connection]
+        call.region.idle.append(connection)
+        self._send(call.region)
+
+    def _poll(self) -> None:
+        for region in self._regions:
+            if region.unranked and not region.polled:
+                region.polled = [*region.unranked]
+                region.valkey.sendall(
+                    requests.resp(b"ZMSCORE", region.key.encode(), *region.polled)
+                )
+                self._polls[region.valkey] = region
+
+    def _receive_scores(self, region: _Region, data: bytes) -> None:
+        region.reply += data
+        # After the array's header, each element is "$-1", or "$LENGTH" and a line with the score.
+        lengths = [line for line in region.reply.split(b"\r\n") if line.startswith(b"$")]
+        lines = 1 + 2 * len(lengths) - lengths.count(b"$-1")
+        if len(lengths) < len(region.polled) or region.reply.count(b"\r\n") < lines:
+            return
+        now_s = time.monotonic()
+        for marker, length in zip(region.polled, lengths, strict=True):
+            if length != b"$-1":
+                acknowledged_s = region.unranked.pop(marker)
+                self.samples[AGE].append(Sample(acknowledged_s, now_s - acknowledged_s))
+        region.polled, region.reply = [], b""
+        del self._polls[region.valkey]
+
+    def _abandon_backlog(self, now_s: float) -> bool:
+        """Fail the unsent requests of overloaded regions; returns whether there were any."""
+        overloaded = [
+            region
+            for region in self._regions
+            if region.waiting and now_s - region.waiting[0].planned_s > BACKLOG_S_MAX
+        ]
+        for region in overloaded:
+            for call in region.waiting:
+                self.samples[call.kind].append(Sample(call.planned_s, inf))
+            region.waiting.clear()
+        return bool(overloaded)
+
+
+def play(mix: Mix) -> Played:
+    """Run one round. It blocks, so call it through `Clients.run`.
+
+    Raises:
+        LoadError: a server closed a connection, hung, or responded with an error other than 503.
+    """
+    with ExitStack() as stack:
+
+        def connect(port: int) -> socket.socket:
+            connection = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return connection
+
+        regions = [
+            _Region(
+                range(home, mix.players, len(mix.targets)),
+                target.key,
+                deque(connect(target.port) for _ in range(CONNECTIONS)),
+                connect(target.valkey_port),
+            )
+            for home, target in enumerate(mix.targets)
+        ]
+        gc.disable()  # a collection would be charged to the server
+        stack.callback(gc.enable)
+        round_, began_s, cpu_s = _Round(mix, regions), time.monotonic(), time.process_time()
+        round_.run(began_s)
+        return Played(round_.samples, began_s, time.process_time() - cpu_s)

@@ -1,0 +1,204 @@
+"""The workload of the throughput benchmarks: keyed match results counted in three windows."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from redis.asyncio import Redis
+
+from agent.boards.windows.record_buckets import keys_space
+from agent.boards.windows.routing import WindowRouting
+from agent.crdt import idempotency_record
+from agent.crdt.cell import Row, row_of
+from agent.crdt.idempotency_record import Effect, IdempotencyRecord
+from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
+from agent.ranks.keys import Keys
+from agent.store.journal import SUFFIX
+from agent.store.lock import DATABASE
+from bench import requests
+from bench.figures import Aim, Figure
+from bench.filling import fill, state_in
+from bench.load import Load
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import until_included
+from cluster.local_ring.rank_servers import start_server
+from cluster.local_ring.ring import LocalRing
+
+BOARD = "match"
+SEASON = {"name": "season:1", "start": "2020-01-01T00:00:00Z", "end": "2036-01-01T00:00:00Z"}
+DEFINITION = {
+    "rule": "sum",
+    "grow_only": True,
+    "windows": [SEASON, {"name": "day"}, {"name": "week"}],  # reads default to the first
+}
+BATCH = 100
+CONNECTIONS = {BATCH: 4, 1: 16}
+START_S = 1_800.0  # enough to project ten million players
+POLL_S = 0.1
+MIB = 2**20
+UNFLUSHED_BYTES_MAX = 4096  # of a journal that holds no results
+SCORE_STEP, SCORES = 7_919, 10_007  # player n starts with 1 + n * SCORE_STEP % SCORES points
+
+
+def match_results(players: int, seed: int, size: int = BATCH, **options: Any) -> Load:
+    """Return an endless load of results; `options` are fields of `requests.Results`."""
+    results = requests.Results(BOARD, size, players, seed, **options)
+    return Load(results.requests, (), CONNECTIONS[size], again=False, tolerates_busy=True)
+
+
+async def call(url: str, method: str = "GET", body: object = None) -> Any:
+    """Return the JSON of a request, retrying while the server is starting or busy."""
+    async with asyncio.timeout(START_S), aiohttp.ClientSession() as session:
+        while True:
+            with suppress(aiohttp.ClientConnectorError):
+                async with session.request(method, url, json=body) as response:
+                    if response.status != 503:
+                        response.raise_for_status()
+                        return await response.json()
+            await asyncio.sleep(POLL_S)
+
+
+async def metric(agent: LocalAgent, name: str) -> float:
+    """Return the sum of a metric's samples."""
+    async with aiohttp.request("GET", f"{agent.url}/metrics", raise_for_status=True) as response:
+        lines = (await response.text()).splitlines()
+    samples = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
+    assert samples, name
+    return sum(float(line.split()[-1]) for line in samples)
+
+
+async def drain(*agents: LocalAgent) -> float:
+    """Wait until every region's Valkey has all results; returns the seconds that took."""
+    began = time.monotonic()
+    await until_included(agents, time.time_ns() // 1_000_000, BOARD)
+    return time.monotonic() - began
+
+
+async def rank_lag_s(agent: LocalAgent) -> float:
+    """Return the time until one more write is ranked; finer than `drain`, for one region."""
+    began, url, member = time.monotonic(), f"{agent.url}/v1/boards/{BOARD}/entries", "last"
+    position = (await call(url, "POST", {"member": member, "add": 1}))["position"]
+    await call(f"{url}/{member}?window={SEASON['name']}&after={position}")
+    return time.monotonic() - began
+
+
+def pid_of(agent: LocalAgent) -> int:
+    """Return the process id of a running agent."""
+    assert agent.process is not None
+    return agent.process.pid
+
+
+def segments_of(agent: LocalAgent) -> list[Path]:
+    """Return the journal's files: more than one while a flush is pending."""
+    return sorted(agent.data_dir.glob(f"{DATABASE}{SUFFIX}*"))
+
+
+def journal_bytes(agent: LocalAgent) -> int:
+    """Return the size of the journal."""
+    size = 0
+    for path in segments_of(agent):
+        with suppress(FileNotFoundError):  # flushed meanwhile
+            size += path.stat().st_size
+    return size
+
+
+async def flushed(agent: LocalAgent) -> None:
+    """Wait until an idle agent has flushed its journal to SQLite."""
+    while journal_bytes(agent) > UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110 -- another process
+        await asyncio.sleep(POLL_S)
+
+
+async def start_ring(
+    stack: AsyncExitStack,
+    folder: Path,
+    names: Sequence[str],
+    definition: Mapping[str, object] = DEFINITION,
+    settings: Mapping[str, Mapping[str, Any]] | None = None,
+    *,
+    links: bool = False,
+) -> LocalRing:
+    """Start agents that know the board. Each has an external Valkey, which outlives restarts."""
+    urls = {name: (await start_server(stack, folder / name, "--save", "")).url for name in names}
+    ring = LocalRing(names, folder=folder / "ring", links=links, redis_urls=urls, settings=settings)
+    await stack.enter_async_context(ring)
+    stack.callback(_kill, ring)
+    await call(f"{ring[names[0]].url}/v1/boards/{BOARD}", "PUT", definition)
+    await drain(*ring.agents.values())
+    return ring
+
+
+def _kill(ring: LocalRing) -> None:
+    """Kill the agents: a clean stop would flush data that is about to be deleted."""
+    for name, agent in ring.agents.items():
+        if agent.process is not None:
+            ring.kill(name)
+
+
+async def populate(ring: LocalRing, players: int, keys: int, at_ms: int) -> None:
+    """Restart the agents with a score for every player in every window, and with stored keys.
+
+    Player n is written by agent n modulo the number of agents, and replicated to the others.
+    """
+    agents = [*ring.agents.values()]
+    await asyncio.gather(*map(ring.stop, ring.agents))
+    for home, agent in enumerate(agents):
+        database, own = agent.data_dir / DATABASE, range(home, players, len(agents))
+        await asyncio.to_thread(fill, database, _rows(database, own, keys // len(agents), at_ms))
+        async with Redis.from_url(agent.redis_url) as redis:
+            await redis.delete(Keys().watermark)  # a rebuild is faster than following the log
+    await asyncio.gather(*(ring.start(name, START_S) for name in ring.agents))
+    await drain(*agents)
+
+
+def _rows(database: Path, players: range, keys: int, at_ms: int) -> Iterator[Row]:
+    state = state_in(database)
+    board = state.catalog.board(BOARD)
+    routes = WindowRouting(board.counted, state.marks, state.agent, at_ms).at(at_ms).open
+    inc, seq = state.inc, state.seq + 1
+    names = [requests.member(number).encode() for number in players]
+    effects = tuple(Effect(route.shape, route.window, 1, 100, at_ms) for route in routes)
+    record = IdempotencyRecord(state.hlc, at_ms, bytes(8), board.generation, effects)
+    space, value = keys_space(BOARD, at_ms, board.generation), idempotency_record.pack(record)
+    for first in range(0, keys, len(players)):
+        slot = slot_of_key(Kind.RECORD, b"old-%012d" % first, inc)
+        yield from (row_of((space, name, slot, *value, inc, seq)) for name in names[: keys - first])
+    slot = slot_of_replica(Kind.UP, inc)
+    for route in routes:
+        for number, name in zip(players, names, strict=True):
+            score = 1 + number * SCORE_STEP % SCORES
+            yield row_of((route.space, name, slot, score, at_ms, b"", inc, seq))
+
+
+@dataclass(slots=True)
+class Monitor:
+    """Samples an agent's memory and journal while `run` is running."""
+
+    agent: LocalAgent
+    peak_bytes: int = 0
+    peak_journal_bytes: int = 0
+    segments: set[Path] = field(default_factory=set)
+
+    async def run(self) -> None:
+        """Sample until cancelled."""
+        while True:
+            self.peak_bytes = max(self.peak_bytes, self.agent.resident_bytes)
+            self.peak_journal_bytes = max(self.peak_journal_bytes, journal_bytes(self.agent))
+            self.segments.update(segments_of(self.agent))
+            await asyncio.sleep(POLL_S)
+
+    @property
+    def flushes(self) -> int:
+        """The number of journal segments that were flushed since sampling began."""
+        return len(self.segments.difference(segments_of(self.agent)))
+
+    def memory(self, name: str, keys: float) -> Figure:
+        """Return the peak memory, against its budget of 400 MiB plus 12 bytes per live key."""
+        budget = Aim(400 + 12 * keys / MIB, at_least=False)
+        return Figure(name, "MiB", (self.peak_bytes / MIB,), budget, note=f"{keys:,.0f} live keys")
