@@ -17,12 +17,12 @@ from random import Random
 from typing import Any
 
 from agent.ranks.keys import TAGS
-from bench import game
+from bench import workload
 from bench.delayed_ring import DELAYS_S, REGIONS, DelayedRing, Region, delayed_ring, extract_commit
 from bench.figures import Aim, Figure
 from bench.load import LoadError
 from bench.replication import THIS_TREE
-from bench.world import Scale
+from bench.scale import Scale
 from cluster.local_ring.latency import Latencies, Prober
 
 BASELINE = "4d0c380"
@@ -110,9 +110,9 @@ class _Run:
                     entries = [{"member": f"player-{n}", "add": 1} for n in numbers[at:][:BATCH]]
                     await self._write(region, entries)
             await self._replicated(homes, regions)
-        await game.drain(*self.ring.links.agents.values())
+        await workload.drain(*self.ring.links.agents.values())
         for region in regions:
-            await region.flushed()
+            await workload.flushed(region.agent)
 
     async def measure_backlog(self, results: int) -> None:
         """Build a backlog without letting the healthy regions fall behind, then heal the links."""
@@ -126,7 +126,7 @@ class _Run:
                 await self._replicated(healthy, healthy)
         markers = await self._replicated(healthy, healthy)
         for region in healthy:
-            await region.flushed()
+            await workload.flushed(region.agent)
         source_s, returning_s = sum(region.cpu_s for region in healthy), returning.cpu_s
         live_s += source_s
         sent = ring.links.wire_bytes
@@ -137,8 +137,8 @@ class _Run:
             await self._ranked(markers, [returning])
             seconds = time.monotonic() - began
             client.cancel()
-        await game.drain(*ring.links.agents.values())  # includes reading the other logs
-        await returning.flushed()
+        await workload.drain(*ring.links.agents.values())  # includes reading the other logs
+        await workload.flushed(returning.agent)
         self._note(RATE, results / seconds)
         self._note(CPU, (returning.cpu_s - returning_s) / results * 1e6)
         self._note(LIVE_CPU, live_s / len(healthy) / results * 1e6)
@@ -169,16 +169,16 @@ class _Run:
                 began = time.monotonic()
                 await self._replicated([first], [returning])
                 lag_s = time.monotonic() - began
-                if began - healed > game.START_S:
+                if began - healed > workload.START_S:
                     raise LoadError(f"{returning.agent.name} did not become fresh")
             self._note(FRESH, time.monotonic() - healed)
             load.cancel()
 
     async def check_totals(self) -> None:
         """Compare the returning region's standings with the sums of everything that was written."""
-        await game.drain(*self.ring.links.agents.values())
-        url = f"{self.ring.regions[-1].agent.url}/v1/boards/{game.BOARD}/entries"
-        query, missing = {"window": game.SEASON["name"], "limit": "1000"}, dict(self._totals)
+        await workload.drain(*self.ring.links.agents.values())
+        url = f"{self.ring.regions[-1].agent.url}/v1/boards/{workload.BOARD}/entries"
+        query, missing = {"window": workload.SEASON["name"], "limit": "1000"}, dict(self._totals)
         for offset in count(0, 1000):
             async with self.ring.session.get(url, params={**query, "offset": offset}) as response:
                 response.raise_for_status()
@@ -207,7 +207,7 @@ class _Run:
 
         before, began = sent(), time.monotonic()
         links.heal()
-        async with asyncio.timeout(game.START_S):
+        async with asyncio.timeout(workload.START_S):
             while sent() - before < FIRST_DATA_BYTES:  # noqa: ASYNC110 -- a counter has no event
                 await asyncio.sleep(POLL_S)
         self._note(FIRST_DATA, time.monotonic() - began)
@@ -228,17 +228,17 @@ class _Run:
 
     async def _play_steadily(self, tasks: asyncio.TaskGroup, seconds: float) -> None:
         began = time.monotonic()
-        for tick in range(int(seconds * RESULTS_PER_S / game.BATCH)):
-            await asyncio.sleep(began + tick * game.BATCH / RESULTS_PER_S - time.monotonic())
-            tasks.create_task(self._play(tick % HOMES, game.BATCH))
+        for tick in range(int(seconds * RESULTS_PER_S / workload.BATCH)):
+            await asyncio.sleep(began + tick * workload.BATCH / RESULTS_PER_S - time.monotonic())
+            tasks.create_task(self._play(tick % HOMES, workload.BATCH))
 
     async def _use(self, region: Region) -> None:
         """Write and read in a region until cancelled; any rejection fails the run."""
-        url = f"{region.agent.url}/v1/boards/{game.BOARD}/entries"
+        url = f"{region.agent.url}/v1/boards/{workload.BOARD}/entries"
         for number in count():
             for name, method, target, body in (
                 (WRITE, "POST", url, {"member": f"local-{number}", "add": 1}),
-                (READ, "GET", f"{url}/player-2?window={game.SEASON['name']}&neighbors=2", None),
+                (READ, "GET", f"{url}/player-2?window={workload.SEASON['name']}&neighbors=2", None),
             ):
                 began = time.monotonic()
                 async with self.ring.session.request(method, target, json=body) as response:
@@ -248,13 +248,13 @@ class _Run:
             await asyncio.sleep(CLIENT_PAUSE_S)
 
     async def _write(self, region: Region, entries: list[dict[str, Any]]) -> None:
-        url = f"{region.agent.url}/v1/boards/{game.BOARD}/entries"
+        url = f"{region.agent.url}/v1/boards/{workload.BOARD}/entries"
         while True:
             async with self.ring.session.post(url, json={"entries": entries}) as response:
                 if response.status != 503:
                     response.raise_for_status()
                     break
-            await asyncio.sleep(game.POLL_S)
+            await asyncio.sleep(workload.POLL_S)
         for entry in entries:
             self._totals[entry["member"]] += entry["add"]
 
@@ -267,8 +267,8 @@ class _Run:
         return markers
 
     async def _ranked(self, members: Sequence[str], readers: Sequence[Region]) -> None:
-        key = f"lb:{{{TAGS[0]}}}:{game.BOARD}:{game.SEASON['name']}"
-        async with asyncio.timeout(game.START_S):
+        key = f"lb:{{{TAGS[0]}}}:{workload.BOARD}:{workload.SEASON['name']}"
+        async with asyncio.timeout(workload.START_S):
             for reader in readers:
                 while None in await reader.valkey.ask("ZMSCORE", key, *members):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
