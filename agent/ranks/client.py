@@ -1,33 +1,27 @@
 """Redis client: limits connections and the time of each command, and never retries.
 
 Connections are replaced after an error, and after `CONNECTION_S`: behind one address another server
-may have become the primary, while the old one still answers old connections. The time limit is not
-redis-py's `socket_timeout`, which in Python 3.11 can lose a cancellation.
+may have become the primary, while the old one still answers old connections.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import re
 import time
-from collections.abc import Awaitable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-from redis.asyncio import BlockingConnectionPool, Redis
-from redis.asyncio.connection import AbstractConnection
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
+from redis.asyncio.connection import parse_url
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisError, ResponseError
 
 from agent.errors import words_of
+from agent.ranks.connection import Command, Connection, Endpoint
 from agent.ranks.keys import TAGS, Keys
 from agent.ranks.primary import Finder, Servers
 
-Answer = TypeVar("Answer")
 READ_CONNECTIONS_MAX = 16  # each serves thousands of reads a second
 WRITE_CONNECTIONS_MAX = 2  # the projector sends one command at a time
 PIPELINE_MAX = 500  # commands in one round trip
@@ -57,42 +51,27 @@ class Renewal:
         self.since_s = time.monotonic()
 
 
-class _Pool(BlockingConnectionPool):
-    """A pool that replaces old connections when they are used.
+def _pairs(flat: Sequence[Any]) -> list[tuple[Any, Any]]:
+    return list(zip(flat[::2], flat[1::2], strict=True))
 
-    finder: where there is one, each connection goes where it says.
-    """
 
-    renewal: Renewal
-    finder: Finder | None = None
+def _info(text: bytes) -> dict[str, str]:
+    lines = (line.partition(":") for line in text.decode(errors="replace").splitlines())
+    return {name: value for name, colon, value in lines if colon}
 
-    def __init__(self, client_name: str = "tallyring", **settings: Any) -> None:
-        super().__init__(**settings)
-        self._client_name = client_name  # redis-py would fail to connect where CLIENT is blocked
-        self._made_s: dict[AbstractConnection, float] = {}
 
-    async def ensure_connection(self, connection: AbstractConnection) -> None:
-        """Connect; replace a connection that is older than the last error or CONNECTION_S."""
-        now_s = time.monotonic()
-        oldest_s = max(self.renewal.since_s, now_s - CONNECTION_S)
-        if connection.is_connected and self._made_s[connection] <= oldest_s:
-            await connection.disconnect(nowait=True)
-        new = not connection.is_connected
-        if new:
-            self._made_s[connection] = now_s
-            if self.finder is not None:
-                found = await self.finder.find(self.renewal.since_s)
-                vars_of: Any = connection
-                vars_of.host, vars_of.port = found
-        await super().ensure_connection(connection)
-        if not new:
-            return
-        with suppress(ResponseError):
-            await connection.send_command("CLIENT", "SETNAME", self._client_name)
-            await connection.read_response()
-        if self.finder is not None and self.finder.reads_in_cluster:
-            await connection.send_command("READONLY")
-            await connection.read_response()
+# The replies of all other commands stay bytes, integers, None and lists of them.
+_DECODERS: dict[object, Callable[[Any], Any]] = {
+    "HGETALL": lambda flat: dict(_pairs(flat)),
+    "INFO": _info,
+    "ZSCAN": lambda page: (int(page[0]), [(name, float(score)) for name, score in _pairs(page[1])]),
+    "ZSCORE": lambda score: None if score is None else float(score),
+}
+
+
+def _decoded(command: Command, reply: Any) -> Any:
+    decode = _DECODERS.get(command[0])
+    return reply if decode is None else decode(reply)
 
 
 class RankClient:
@@ -120,31 +99,18 @@ class RankClient:
     ) -> None:
         self.keys = Keys(shard)
         servers = Servers.of(url)
-        self._timeout_s = timeout_s
-        self._silent = False  # whether the last command had no answer
+        options: dict[str, Any] = dict(parse_url(servers.url))
+        self._endpoint = Endpoint.of(options)
+        self._timeout_s: float = min(timeout_s, options.get("socket_timeout", math.inf))
+        self._silent = False  # whether the last command timed out
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
         self.renewal = renewal or Renewal()
-        # Only TCP connections take this setting.
-        keepalive = {} if url.startswith("unix:") else {"socket_keepalive": True}
-        pool = _Pool.from_url(
-            servers.url,
-            max_connections=connections_max,
-            timeout=timeout_s,
-            socket_timeout=None,
-            socket_connect_timeout=timeout_s,
-            retry=Retry(NoBackoff(), 0),
-            protocol=2,
-            decode_responses=False,
-            driver_info=None,  # no CLIENT SETINFO, which an ACL for Redis 6.2 can't name
-            **keepalive,
-        )
-        pool.make_connection()  # type: ignore[no-untyped-call]  # raises where an option is unknown
-        pool.renewal = self.renewal
-        if servers.kind or replica:
-            settings = pool.connection_kwargs
-            pool.finder = Finder(servers, TAGS[shard], settings, replica=replica)
-        self._redis: Redis = Redis.from_pool(pool)
-        self._finder = pool.finder
+        self._slots = asyncio.Semaphore(options.get("max_connections", connections_max))
+        self._opened_s: dict[Connection, float] = {}
+        self._idle: list[Connection] = []
+        self._finder = None
+        if servers.kind or (replica and self._endpoint.path is None):
+            self._finder = Finder(servers, TAGS[shard], options, replica=replica)
         self.is_cluster = servers.kind == "cluster"
         self._siblings: dict[int, RankClient] = {}  # each follows one shard around a cluster
         self._new_sibling = partial(
@@ -152,23 +118,20 @@ class RankClient:
         )
 
     async def command(self, *parts: str | bytes | int) -> Any:
-        """Send one command; the answer has bytes, integers and lists of them."""
-        return await self._limited(self._redis.execute_command(*parts))  # type: ignore[no-untyped-call]  # redis-py's own
+        """Send one command and return its reply; see `_DECODERS`."""
+        (reply,) = await self._send([parts])
+        return _decoded(parts, reply)
 
     async def optional(self, *parts: str) -> Any:
         """Send a diagnostic command; None if the server rejects it, as managed Redis may."""
-
-        async def send() -> Any:
-            with suppress(ResponseError):
-                return await self._redis.execute_command(*parts)  # type: ignore[no-untyped-call]
-            return None
-
         if time.monotonic() < self._blocked_until_s.get(parts, -math.inf):
             return None
-        response = await self._limited(send())
-        if response is None:
+        try:
+            (reply,) = await self._send([parts], harmless=ResponseError)
+        except ResponseError:
             self._blocked_until_s[parts] = time.monotonic() + BLOCKED_RETRY_S
-        return response
+            return None
+        return _decoded(parts, reply)
 
     async def hashes(self, keys: Sequence[str]) -> list[dict[bytes, bytes]]:
         """Whole hashes; empty ones for missing keys."""
@@ -183,7 +146,12 @@ class RankClient:
         if self._finder is None or not self.is_cluster:
             return [(self, list(shards))]
         tags = [TAGS[shard] for shard in shards]
-        nodes = await self._limited(self._finder.primaries(tags, self.renewal.since_s))
+        try:
+            async with asyncio.timeout(self._limit_s):
+                nodes = await self._finder.primaries(tags, self.renewal.since_s)
+        except (RedisError, OSError) as error:
+            self._failed(error)
+            raise
         groups: dict[object, list[int]] = {}
         for shard, node in zip(shards, nodes, strict=True):
             groups.setdefault(node, []).append(shard)
@@ -192,53 +160,82 @@ class RankClient:
                 self._siblings[first] = self._new_sibling(shard=first)
         return [(self._siblings[group[0]], group) for group in groups.values()]
 
-    async def pipeline(self, commands: Sequence[Sequence[str | bytes | int]]) -> list[Any]:
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
         """Send commands with one round trip per PIPELINE_MAX."""
-        answers: list[Any] = []
+        replies: list[Any] = []
         for start in range(0, len(commands), PIPELINE_MAX):
-            async with self._redis.pipeline(transaction=False) as pipeline:
-                for command in commands[start : start + PIPELINE_MAX]:
-                    pipeline.execute_command(*command)
-                answers += await self._limited(pipeline.execute())
-        return answers
+            replies += await self._send(commands[start : start + PIPELINE_MAX])
+        return list(map(_decoded, commands, replies))
 
-    async def _limited(self, answer: Awaitable[Answer]) -> Answer:
-        """Await an answer within the time limit; after an error replace all connections.
-
-        Where the last command had no answer the limit is SILENT_S, so that not everybody who reads
-        ranks waits the whole time for a server that is gone.
-        """
-        limit_s = min(SILENT_S, self._timeout_s) if self._silent else self._timeout_s
+    async def _send(
+        self, commands: Sequence[Command], harmless: type[RedisError] = NoScriptError
+    ) -> list[Any]:
+        """Make one round trip. Any error but a `harmless` one replaces all connections."""
         try:
-            async with asyncio.timeout(limit_s):
-                result = await answer
-        except NoScriptError:  # the normal answer to a script's first call
+            async with asyncio.timeout(self._limit_s), self._slots:
+                connection = self._take_idle() or await self._connect()
+                try:
+                    replies = await connection.send(commands)
+                finally:
+                    self._idle.append(connection)
+        except harmless:
             self._silent = False
             raise
         except (RedisError, OSError) as error:
-            self._silent = isinstance(error, TimeoutError)
-            self.renewal.demand()
+            self._failed(error)
             raise
-        except RuntimeError as error:  # how uvloop reports a write to a connection that was reset
-            if "the handler is closed" not in str(error):
-                raise
-            self._silent = False
-            self.renewal.demand()
-            raise ConnectionResetError("the connection was reset") from error
         self._silent = False
-        return result
+        return replies
+
+    @property
+    def _limit_s(self) -> float:
+        """The time limit. It is short after a timeout, so that reads fail fast during an outage."""
+        return min(SILENT_S, self._timeout_s) if self._silent else self._timeout_s
+
+    def _failed(self, error: Exception) -> None:
+        self._silent = isinstance(error, TimeoutError)
+        self.renewal.demand()
+
+    def _take_idle(self) -> Connection | None:
+        """An idle connection that is newer than both the last error and CONNECTION_S."""
+        oldest_s = max(self.renewal.since_s, time.monotonic() - CONNECTION_S)
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.is_ready and self._opened_s[connection] > oldest_s:
+                return connection
+            self._discard(connection)
+        return None
+
+    async def _connect(self) -> Connection:
+        began_s, endpoint, finder = time.monotonic(), self._endpoint, self._finder
+        if finder is not None:
+            endpoint = replace(endpoint, address=await finder.find(self.renewal.since_s))
+        connection = Connection(endpoint)
+        self._opened_s[connection] = began_s
+        try:
+            await connection.open()
+            if finder is not None and finder.reads_in_cluster:
+                await connection.call("READONLY")
+        except BaseException:
+            self._discard(connection)
+            raise
+        return connection
+
+    def _discard(self, connection: Connection) -> None:
+        connection.close()
+        del self._opened_s[connection]
 
     async def close(self) -> None:
-        """Close the connections."""
-        await self._redis.aclose()
+        """Close the connections, including those in use."""
+        for connection in self._opened_s:
+            connection.close()
+        await asyncio.sleep(0)  # transports release their sockets in the next turn
         for sibling in self._siblings.values():
             await sibling.close()
 
 
 _CLUSTER = "this server is a cluster node; use redis+cluster:// in redis.url"
 _MOVING = "the cluster is migrating these keys; ranks resume when it finishes"
-# redis-py quotes the failed command of a pipeline, whose arguments can include member names.
-_PIPELINE_COMMAND = re.compile(r"Command # \d+ \(.*\) of pipeline caused error: ", re.DOTALL)
 # By redis-py's type of the error; by its first word where there is no type.
 _HINTS = {
     "OutOfMemoryError": (
@@ -266,7 +263,7 @@ def is_cross_slot(error: ResponseError) -> bool:
 
 def explain(error: Exception) -> str:
     """One line for an operator: the error and what to do. The agent retries in any case."""
-    name, words = type(error).__name__, _PIPELINE_COMMAND.sub("", words_of(error))
+    name, words = type(error).__name__, words_of(error)
     return f"{name if words == name else f'{name}: {words}'} ({_hint(error)})"
 
 

@@ -11,23 +11,22 @@ import asyncio
 import random
 import time
 from binascii import crc_hqx
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
-from redis.asyncio import Redis
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
 from redis.exceptions import ConnectionError as NoServerError
 from redis.exceptions import RedisError, ResponseError
+
+from agent.errors import words_of
+from agent.ranks.connection import REDIS_PORT, Address, Connection, Endpoint
 
 SLOTS = 16_384
 ASK_S = 1.0  # for one server that is asked where another one is
 HEDGE_S = 0.1  # without a response, until the next server is asked as well
 KNOWN_S = 0.2  # for which the answer holds: connections are often made together
-SENTINEL_PORT, REDIS_PORT = 26_379, 6_379
-
-Address = tuple[str, int]
+SENTINEL_PORT = 26_379
 
 
 class Servers(NamedTuple):
@@ -98,27 +97,22 @@ class Finder:
     """Finds the primary that has a hash tag, or one of its replicas.
 
     Args:
-        settings: of connections, as redis-py has them: user, password, TLS.
+        options: the URL's credentials and TLS options; see `Endpoint.of`.
     """
 
     def __init__(
-        self, servers: Servers, tag: str, settings: dict[str, Any], *, replica: bool = False
+        self, servers: Servers, tag: str, options: Mapping[str, Any], *, replica: bool = False
     ) -> None:
         self._kind, self._service = servers.kind, servers.service
         self._slot = crc_hqx(tag.encode(), 0) % SLOTS
         self._replica = replica
-        self._settings = {
-            name: value
-            for name, value in settings.items()
-            if name in ("username", "password") or name.startswith("ssl_")
-        }
-        self._settings["ssl"] = servers.url.startswith("rediss:")
-        first = settings.get("host", "localhost"), settings.get("port", REDIS_PORT)
-        self._configured = servers.addresses or (first,)
+        self._endpoint = replace(Endpoint.of(options), db=0, client_name=None)
+        self._configured = servers.addresses or (self._endpoint.address,)
         self._discovered: Sequence[Address] = ()  # the cluster's nodes, as last reported
         self._preferred = self._configured[0]  # the last server that knew the primary
         if self._kind == "sentinel":
-            self._settings |= {"username": None, "password": servers.sentinel_password}
+            password = servers.sentinel_password
+            self._endpoint = replace(self._endpoint, username=None, password=password)
         self._found: Sequence[Address] = ()
         self._found_s = 0.0
         self._owners: dict[range, list[Address]] = {}  # of a cluster's slots
@@ -164,7 +158,7 @@ class Finder:
                 if reported := await self._request(address):
                     servers, self._preferred = reported, address
             except (RedisError, OSError) as error:
-                cause = f": {error}"
+                cause = f": {words_of(error)}"
 
         remaining, pending = addresses.copy(), set[asyncio.Task[None]]()
         async with asyncio.TaskGroup() as group:
@@ -182,23 +176,17 @@ class Finder:
         raise NoServerError(f"could not discover the primary from {names}{cause}")
 
     async def _request(self, address: Address) -> list[Address]:
-        server = Redis(
-            host=address[0],
-            port=address[1],
-            socket_timeout=ASK_S,
-            socket_connect_timeout=ASK_S,
-            retry=Retry(NoBackoff(), 0),
-            protocol=2,
-            driver_info=None,
-            **self._settings,
-        )
+        server = Connection(replace(self._endpoint, address=address))
         try:
-            return await self._ask(server, address)
-        finally:  # redis-py's own __aexit__ leaks the connection if it is cancelled
-            await asyncio.shield(server.aclose())
+            async with asyncio.timeout(ASK_S):
+                await server.open()
+            async with asyncio.timeout(ASK_S):
+                return await self._ask(server, address)
+        finally:
+            server.close()
 
-    async def _ask(self, server: Redis, here: Address) -> list[Address]:
-        ask: Any = server.execute_command
+    async def _ask(self, server: Connection, here: Address) -> list[Address]:
+        ask = server.call
         if self._kind == "cluster":
             owners = {
                 range(first, last + 1): [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from agent.config import EMBEDDED, Config
-from agent.errors import ConfigError
 from agent.ranks.client import READ_CONNECTIONS_MAX, WRITE_CONNECTIONS_MAX, RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.url_options import check_url
@@ -48,14 +47,8 @@ class RankStore:
             await embedded.start()
             url = embedded.url
         check_url(url)
-        try:
-            replica = config.redis.read == "replica"
-            shard = config.served[0]
-            return cls(url, config.redis.timeout_s, embedded, shard, replica=replica)
-        except TypeError as error:  # such as `path` for TCP
-            raise ConfigError(
-                "redis.url", f"an option does not apply to its scheme: {error}"
-            ) from error
+        replica = config.redis.read == "replica"
+        return cls(url, config.redis.timeout_s, embedded, config.served[0], replica=replica)
 
     async def run(self) -> None:
         """Restart the embedded server when it dies, until `close`; returns at once without one."""

@@ -1,7 +1,6 @@
 """Validates `redis.url` at startup. Errors never quote values, which may be part of a password.
 
-redis-py passes every query option to its connection class unchecked, so a wrong one would
-otherwise raise an arbitrary exception at the first command.
+Options that tune redis-py's own client are valid, although connections do not use them.
 """
 
 from __future__ import annotations
@@ -54,6 +53,8 @@ def check_url(url: str) -> None:
     if isinstance(options.get("connection_class"), type):
         del options["connection_class"]
     for name, value in options.items():
+        if name in (("host", "port") if url.startswith("unix:") else ("path",)):
+            raise ConfigError("redis.url", f"option {name!r} does not apply to its scheme")
         if name in _RULES:
             expected, is_valid = _RULES[name]
             if not is_valid(value):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+import ssl
 
 import pytest
 
@@ -36,9 +36,8 @@ def test_a_cluster_has_nodes_alone() -> None:
 
 def test_servers_are_asked_with_the_same_tls_options() -> None:
     url = "rediss+cluster://a?ssl_cert_reqs=none&ssl_check_hostname=no&ssl_ca_path=/ca"
-    pool: Any = RankClient(url, 1.0, 1)._redis.connection_pool
-    options = {"ssl_cert_reqs": "none", "ssl_check_hostname": False, "ssl_ca_path": "/ca"}
-    assert pool.finder._settings == {"ssl": True, **options}
+    tls = RankClient(url, 1.0, 1)._finder._endpoint.tls
+    assert (tls.cert_reqs, tls.check_hostname, tls.ca_path) == (ssl.CERT_NONE, False, "/ca")
 
 
 @pytest.mark.parametrize(

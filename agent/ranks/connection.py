@@ -1,0 +1,178 @@
+"""One connection to Redis: TCP, TLS or a Unix socket, with replies parsed by hiredis.
+
+redis-py supplies URL parsing, TLS contexts and error types. Its client is not used, because it
+costs more CPU time per command than the rest of a rank read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, TypeAlias, cast
+
+import hiredis
+from redis.asyncio.connection import (
+    DefaultParser,
+    RedisSSLContext,
+    SSLConnection,
+    UnixDomainSocketConnection,
+)
+from redis.exceptions import ConnectionError as RedisConnectionError
+from redis.exceptions import InvalidResponse, RedisError, ResponseError
+
+from agent.errors import words_of
+
+REDIS_PORT = 6_379
+
+Address: TypeAlias = tuple[str, int]
+Command: TypeAlias = tuple[str | bytes | int, ...]
+_pack = cast("Callable[[Command], bytes]", hiredis.pack_command)
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """Where and how to connect. If `path` is set, that Unix socket is used instead of `address`."""
+
+    address: Address
+    path: str | None
+    tls: RedisSSLContext | None
+    username: str | None
+    password: str | None
+    db: int
+    client_name: str | None
+    connect_timeout_s: float | None
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> Endpoint:
+        """Convert the options that redis-py's `parse_url` returns."""
+        kind = options.get("connection_class")
+        tls = {name: value for name, value in options.items() if name.startswith("ssl_")}
+        return cls(
+            address=(options.get("host", "localhost"), int(options.get("port", REDIS_PORT))),
+            path=options.get("path", "") if kind is UnixDomainSocketConnection else None,
+            tls=SSLConnection(**tls).ssl_context if kind is SSLConnection else None,
+            username=options.get("username"),
+            password=options.get("password"),
+            db=options.get("db", 0),
+            client_name=options.get("client_name", "tallyring"),
+            connect_timeout_s=options.get("socket_connect_timeout"),
+        )
+
+    def __repr__(self) -> str:
+        """The address, without credentials."""
+        return self.path or f"{self.address[0]}:{self.address[1]}"
+
+
+class Connection(asyncio.Protocol):
+    """A connection for one caller at a time, who must limit how long it waits."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        self._loop = asyncio.get_running_loop()
+        self._parser = hiredis.Reader(InvalidResponse, DefaultParser.parse_error)
+        self._transport: asyncio.Transport | None = None
+        self._replies: list[Any] = []
+        self._expected = 0
+        self._waiter: asyncio.Future[None] | None = None
+        self._error: Exception | None = None
+
+    async def open(self) -> None:
+        """Connect, authenticate and select the database. The caller closes it, even on failure."""
+        endpoint, loop = self._endpoint, self._loop
+        try:
+            async with asyncio.timeout(endpoint.connect_timeout_s):
+                if endpoint.path is not None:
+                    await loop.create_unix_connection(lambda: self, endpoint.path)
+                else:
+                    tls = endpoint.tls.get() if endpoint.tls else None
+                    await loop.create_connection(lambda: self, *endpoint.address, ssl=tls)
+        except (OSError, ValueError) as error:  # ValueError: an invalid host name or TLS option
+            raise RedisConnectionError(
+                f"cannot connect to {endpoint}: {words_of(error)}"
+            ) from error
+        if endpoint.username:
+            await self.call("AUTH", endpoint.username, endpoint.password or "")
+        elif endpoint.password:
+            await self.call("AUTH", endpoint.password)
+        if endpoint.db:
+            await self.call("SELECT", endpoint.db)
+        if endpoint.client_name:
+            with suppress(ResponseError):  # managed Redis may block CLIENT
+                await self.call("CLIENT", "SETNAME", endpoint.client_name)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it is open and has no reply outstanding, as it does after a cancelled call."""
+        transport = self._transport
+        return transport is not None and not self._expected and not transport.is_closing()
+
+    async def call(self, *command: str | bytes | int) -> Any:
+        """Send one command and return its reply."""
+        return (await self.send([command]))[0]
+
+    async def send(self, commands: Sequence[Command]) -> list[Any]:
+        """Send commands in one round trip and return their replies.
+
+        Raises:
+            RedisError: the first error reply, or the loss of the connection.
+        """
+        if self._transport is None or not self.is_ready:
+            raise self._error or self._closed()
+        self._transport.write(b"".join(map(_pack, commands)))
+        replies = self._replies = []
+        self._expected = len(commands)
+        self._waiter = self._loop.create_future()
+        try:
+            await self._waiter
+        except asyncio.CancelledError:
+            self.close()
+            raise
+        finally:
+            self._replies = []
+        for reply in replies:
+            if isinstance(reply, RedisError):
+                raise reply
+        if self._expected:
+            raise self._error or self._closed()
+        return replies
+
+    def close(self) -> None:
+        """Close the connection; the socket is released in the next turn of the event loop."""
+        if self._transport is not None:
+            self._transport.abort()
+            self._transport = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the transport."""
+        self._transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Collect replies, and wake the caller after the last one."""
+        try:
+            self._parser.feed(data)
+            while (reply := self._parser.gets()) is not False:
+                if not self._expected:  # such as the rejection of a connection over `maxclients`
+                    raise reply if isinstance(reply, RedisError) else self._closed()
+                self._replies.append(reply)
+                self._expected -= 1
+        except RedisError as error:
+            self._error = error
+            self.close()
+        if not self._expected:
+            self._wake()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Fail the current call."""
+        self._transport = None
+        self._error = self._error or self._closed(exc)
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def _closed(self, cause: Exception | None = None) -> RedisConnectionError:
+        reason = f": {words_of(cause)}" if cause else ""
+        return RedisConnectionError(f"the connection to {self._endpoint} was closed{reason}")
