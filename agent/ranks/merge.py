@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -30,14 +30,14 @@ class Merged:
 
     def __init__(self, slices: Sequence[Slice], *, low: bool) -> None:
         self._slices, self._low = slices, low
-        self._ascending = sorted(row for each in slices for row in each.rows)
+        self._ascending = sorted([row for each in slices for row in each.rows])
         self.rows = self._ascending if low else self._ascending[::-1]
-        self.first = sum(each.first for each in slices)
+        self.first = sum([each.first for each in slices])
 
     def locate(self, composite: int, member: bytes) -> tuple[int, int]:
         """The index range of a row; empty if it does not exist."""
-        start = bisect_left(self._ascending, (composite, member), key=lambda row: row[:2])
-        end = bisect_right(self._ascending, (composite, member), key=lambda row: row[:2])
+        start = bisect_left(self._ascending, (composite, member))
+        end = bisect_left(self._ascending, (composite, member + b"\0"), start)
         return (start, end) if self._low else (len(self.rows) - end, len(self.rows) - start)
 
     def ranks(self, start: int, end: int, *, shared: bool) -> Sequence[int]:

@@ -2,7 +2,7 @@
 --
 -- KEYS     watermark, sorted set and meta of each shard
 -- ARGV[1]  msgpack: {shard numbers, the window's declared b, steps}; see Step in sorted_sets.py
--- Returns  msgpack: {{watermark fields, meta fields, size} per shard, {parts} per step}
+-- Returns  msgpack: {{packed watermark, packed meta, size} per shard, {parts} per step}
 --
 -- A step's parts from separate calls can be concatenated, which is how a cluster is read.
 local call = redis.call
@@ -20,7 +20,7 @@ for i, shard in ipairs(shards) do
     sets[#sets + 1], by_shard[shard] = set, set
     low, ties = meta[5] == 'low', meta[2]
   end
-  heads[i] = {watermark, meta, set.size}
+  heads[i] = {cmsgpack.pack(watermark), cmsgpack.pack(meta), set.size}
 end
 local shared = ties == 'shared'
 local RANGE, RANK = low and 'ZRANGE' or 'ZREVRANGE', low and 'ZRANK' or 'ZREVRANK'

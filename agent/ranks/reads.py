@@ -7,20 +7,17 @@ defined now, the read fails.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping, Sequence
-from functools import partial
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.score_encoding import ScoreEncoding
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
-from agent.ranks.keys import (
-    least_as_of,
-)
-from agent.ranks.merge import Merged, Slice
+from agent.ranks.keys import least_as_of
+from agent.ranks.merge import Merged, Row, Slice
 from agent.ranks.sorted_sets import NO_SHARD, Projection, Reading, SortedSets, Step
 from agent.shards import shard_of
 from agent.store.readers import Readers
@@ -76,21 +73,6 @@ class Cursor(NamedTuple):
     backward: bool
 
 
-class Query(NamedTuple):
-    """One read of a window. By `what`:
-
-    page: `many` rows from the offset `one`.
-    before, after: `many` rows next to the composite `one` and the member `other`.
-    member: the member `one`, with `many` neighbors on each side.
-    rank, local_rank: the member `one` alone, ranked in the region or within its own shard.
-    """
-
-    what: str
-    one: bytes | int
-    other: bytes
-    many: int
-
-
 class Ranks:
     """Reads ranks from Redis. See `SortedSets` for the arguments and errors."""
 
@@ -103,22 +85,28 @@ class Ranks:
         replica: RankClient | None = None,
     ) -> None:
         self.sets = SortedSets(config, client, readers, projector, replica)
-        self._coalescer: Coalescer[object, tuple[BoardWindow, Query], View]
+        self._coalescer: Coalescer[object, tuple[BoardWindow, Step], View]
         self._coalescer = Coalescer(self._answer, QUERIES_MAX)
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
         """At most `limit` members after the best `offset`, best first."""
-        return await self._ask(placed, Query("page", offset, b"", limit))
+        # With several shards, any one of them may hold all rows up to the end of the page.
+        skipped = offset if len(self.sets.shards) == 1 else 0
+        start = offset - skipped
+        return await self._ask(
+            placed, Step("range", NO_SHARD, start, skipped, limit and start + limit)
+        )
 
     async def page_from(self, placed: BoardWindow, cursor: Cursor, limit: int) -> View:
         """At most `limit` members after a row, or before it; best first in both cases."""
-        what = "before" if cursor.backward else "after"
-        return await self._ask(placed, Query(what, cursor.composite, cursor.member, limit))
+        above, below = (limit, 0) if cursor.backward else (0, limit)
+        step = Step("around", NO_SHARD, cursor.member, above, below)
+        return await self._ask(placed, step.at(cursor.composite, placed.encoding))
 
     async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
         """A member, with up to `neighbors` others on each side. `member` is not empty."""
-        what = "member" if neighbors else "rank"
-        return await self._ask(placed, Query(what, member.encode(), b"", neighbors))
+        kind = "around" if neighbors else "rank"
+        return await self._ask(placed, self._member_step(kind, member, neighbors))
 
     async def about(self, placed: BoardWindow, member: str) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
@@ -126,8 +114,7 @@ class Ranks:
 
     async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
         """Several members without neighbors."""
-        queries = [Query("rank", member.encode(), b"", 0) for member in members]
-        return await self._views(placed, queries)
+        return await self._views(placed, [self._member_step("rank", each) for each in members])
 
     async def among(self, placed: BoardWindow, members: Sequence[bytes]) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
@@ -167,38 +154,30 @@ class Ranks:
         """See `SortedSets.require_newest`."""
         self.sets.require_newest()
 
-    def _ask(self, placed: BoardWindow, query: Query) -> Awaitable[View]:
+    def _member_step(self, kind: str, member: str, neighbors: int = 0) -> Step:
+        name = member.encode()
+        return Step(kind, shard_of(name, len(self.sets.shards)), name, neighbors, neighbors)
+
+    def _ask(self, placed: BoardWindow, step: Step) -> Awaitable[View]:
         # The waiting requests keep the board alive, so its ID identifies the definition.
-        return self._coalescer.ask((id(placed.board), placed.window), (placed, query))
+        return self._coalescer.ask((id(placed.board), placed.window), (placed, step))
 
-    async def _answer(self, _: object, requests: Sequence[tuple[BoardWindow, Query]]) -> list[View]:
-        return await self._views(requests[0][0], [query for _, query in requests])
+    def _answer(
+        self, _: object, requests: Sequence[tuple[BoardWindow, Step]]
+    ) -> Awaitable[list[View]]:
+        return self._views(requests[0][0], [step for _, step in requests])
 
-    async def _views(self, placed: BoardWindow, queries: Sequence[Query]) -> list[View]:
-        """Run the distinct queries in batches that do not block Redis for long."""
-        views, shards = dict[Query, View](), self.sets.shards
-        batch, batch_rows = dict[Query, Step](), 0
-        for query in dict.fromkeys(queries):
-            step = _step(query, placed.encoding, shards)
-            rows = len(shards) * (SEARCH_ROWS + max(step.below, 2 * query.many))
-            if batch and batch_rows + rows > ROWS_MAX:
-                views |= await self._run(placed, batch, shards, batch_rows)
-                batch, batch_rows = {}, 0
-            batch[query] = step
-            batch_rows += rows
-        views |= await self._run(placed, batch, shards, batch_rows)
-        return [views[query] for query in queries]
-
-    async def _run(
-        self, placed: BoardWindow, batch: Mapping[Query, Step], shards: Sequence[int], rows: int
-    ) -> dict[Query, View]:
-        steps = list(batch.values())
-        reading = await self.sets.read(placed, steps, shards, split=rows > ROWS_MAX)
-        if reading.is_split:
-            reading = await self._read_other_shards(placed, steps, reading)
-        return dict(
-            zip(batch, map(partial(_view, reading), batch, steps, reading.results), strict=True)
-        )
+    async def _views(self, placed: BoardWindow, steps: Sequence[Step]) -> list[View]:
+        """Run the distinct steps in batches that do not block Redis for long."""
+        views: dict[Step, View] = {}
+        shards = self.sets.shards
+        for batch, rows in _batches(steps, len(shards)):
+            reading = await self.sets.read(placed, batch, shards, split=rows > ROWS_MAX)
+            if reading.is_split:
+                reading = await self._read_other_shards(placed, batch, reading)
+            for step, parts in zip(batch, reading.results, strict=True):
+                views[step] = _view(reading, step, parts)
+        return [views[step] for step in steps]
 
     async def _read_other_shards(
         self, placed: BoardWindow, steps: Sequence[Step], first: Reading
@@ -224,37 +203,41 @@ class Ranks:
         return first._replace(total=total, as_of=least_as_of(first.as_of, second.as_of))
 
 
-def _step(query: Query, encoding: ScoreEncoding, shards: Sequence[int]) -> Step:
-    what, one, other, many = query
-    if isinstance(one, bytes):
-        home = shard_of(one, len(shards))
-        return Step("around" if what == "member" else what, home, one, many, many)
-    if what == "page":
-        # With several shards, any one of them may hold all rows up to the end of the page.
-        skipped = one if len(shards) == 1 else 0
-        return Step("range", above=skipped, below=many and one + many - skipped)
-    above, below = (many, 0) if what == "before" else (0, many)
-    return Step("around", NO_SHARD, other, above, below).at(one, encoding)
+def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], int]]:
+    """Group the distinct steps into calls, each with the number of rows that it reads."""
+    batch: list[Step] = []
+    batch_rows = 0
+    for step in dict.fromkeys(steps):
+        rows = shards * (SEARCH_ROWS + step.below + (step.above if step.kind == "around" else 0))
+        if batch and batch_rows + rows > ROWS_MAX:
+            yield batch, batch_rows
+            batch, batch_rows = [], 0
+        batch.append(step)
+        batch_rows += rows
+    yield batch, batch_rows
 
 
-def _view(reading: Reading, query: Query, step: Step, parts: Sequence[Any]) -> View:
+def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
     if not parts:
         return View((), reading.total, reading.lsn, reading.as_of)
     if step.kind == "range":
-        start = int(query.one) - step.above
-        return _page(reading, _merge(reading, parts), start, start + query.many)
-    is_cursor = step.home == NO_SHARD
-    composite = int(query.one) if is_cursor else reading.composite(step.home, parts[0][0])
+        return _page(reading, _merge(reading, parts), step.subject, step.below)
+    if step.score is not None and step.tie is not None:  # a cursor, whose row is not shown
+        merged = _merge(reading, [each for part in parts for each in part[2]])
+        anchor, following = merged.locate(
+            (step.score << reading.declared.b) + step.tie, step.subject
+        )
+        if step.above:
+            return _page(reading, merged, max(0, anchor - step.above), anchor)
+        return _page(reading, merged, following, following + step.below)
+    composite = reading.composite(step.home, parts[0][0])
     if step.kind != "around":
         ahead = parts[0][1] if len(parts) == 1 else sum(part[1] for part in parts)
-        row = _ranked(reading, ahead + 1, composite, step.subject, step.home)
+        row = _ranked(reading, ahead + 1, (composite, step.subject, step.home))
         return View((row,), reading.total, reading.lsn, reading.as_of, ahead, row)
     merged = _merge(reading, [each for part in parts for each in part[2]])
     anchor, following = merged.locate(composite, step.subject)
-    start = following if query.what == "after" else max(0, anchor - query.many)
-    end = anchor if query.what == "before" else following + query.many
-    view = _page(reading, merged, start, end)
-    return view if is_cursor else view._replace(member=view.entries[anchor - start])
+    return _page(reading, merged, max(0, anchor - step.above), following + step.below, anchor)
 
 
 def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
@@ -266,14 +249,17 @@ def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
     return Merged(slices, low=reading.declared.low)
 
 
-def _page(reading: Reading, merged: Merged, start: int, end: int) -> View:
+def _page(
+    reading: Reading, merged: Merged, start: int, end: int, member_at: int | None = None
+) -> View:
     ranks = merged.ranks(start, end, shared=reading.declared.ties == "shared")
-    rows = zip(ranks, merged.rows[start:end], strict=True)
-    entries = tuple(_ranked(reading, rank, *row) for rank, row in rows)
-    return View(entries, reading.total, reading.lsn, reading.as_of, merged.first + start)
+    entries = tuple(map(_ranked, repeat(reading), ranks, merged.rows[start:end]))
+    member = None if member_at is None else entries[member_at - start]
+    return View(entries, reading.total, reading.lsn, reading.as_of, merged.first + start, member)
 
 
-def _ranked(reading: Reading, rank: int, composite: int, member: bytes, shard: int) -> Ranked:
+def _ranked(reading: Reading, rank: int, row: Row) -> Ranked:
+    composite, member, shard = row
     stored, score = reading.sets[shard].encoding, reading.declared.score_of(composite)
     reached_ms = stored.reached_ms_of(stored.recode(composite, reading.declared))
     clamped = abs(score) >= stored.score_limit

@@ -7,7 +7,6 @@ pipeline per node. So does a cluster node behind a plain URL, which a CROSSSLOT 
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial, reduce
@@ -21,18 +20,10 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient, is_cross_slot
-from agent.ranks.keys import (
-    META_FIELDS,
-    Keys,
-    Watermark,
-    as_of_in,
-    encoding_in,
-    fits,
-    least_as_of,
-    watermark_in,
-)
+from agent.ranks.keys import Keys, Watermark, least_as_of, watermark_in
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
+from agent.ranks.shard_set import Progress, ShardSet, rebuilding, shard_set_in
 from agent.shards import name_of_shard
 from agent.store.readers import Readers
 
@@ -44,7 +35,8 @@ NO_SHARD = -1
 class Step(NamedTuple):
     """One instruction for ranks.lua. By `kind`, it returns:
 
-    range: a slice of each set, which skips `above` rows and has up to `below`.
+    range: a slice of each set, which skips `above` rows and has up to `below`. The page starts at
+        the index `subject` of the merged slices.
     scores: the composites of the members `subject` in shard `home`.
     sample: the composites at the positions `subject` in shard `home`.
     rank, local_rank: how many rows outrank the anchor, in all shards or only in `home`.
@@ -65,15 +57,6 @@ class Step(NamedTuple):
     def at(self, composite: int, encoding: ScoreEncoding) -> Step:
         """Anchor the step at a composite, which is split because Lua has only 53 bits."""
         return Step(*self[:5], *divmod(composite, 1 << encoding.b))
-
-
-class ShardSet(NamedTuple):
-    """One shard's sorted set: its size, what it includes, and how its scores are stored."""
-
-    size: int
-    lsn: int
-    as_of: Mapping[str, int | None]
-    encoding: ScoreEncoding
 
 
 class Reading(NamedTuple):
@@ -112,31 +95,13 @@ class Projection(Protocol):
         """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
 
 
-class _Progress(NamedTuple):
-    """How far a shard was projected. `log` is (agent, log ID), or None if unknown."""
-
-    log: tuple[bytes, bytes] | None
-    lsn: int
-
-    @classmethod
-    def of(cls, watermark: Watermark) -> _Progress:
-        return cls((watermark.claim.agent.encode(), b"%d" % watermark.claim.log), watermark.lsn)
-
-    def is_behind(self, other: _Progress | None) -> bool:
-        return other is not None and self.lsn < other.lsn and other.log in (None, self.log)
+class _Fetched(NamedTuple):
+    sets: dict[int, ShardSet]
+    results: list[list[Any]]
+    is_split: bool
 
 
-class _Head(NamedTuple):
-    """A shard's parsed watermark, raw meta fields and size."""
-
-    progress: _Progress
-    as_of: Mapping[str, int | None]
-    lease_until_ms: int
-    meta: tuple[Any, ...]
-    size: int
-
-
-AskOwner = Callable[[BoardWindow, int], Awaitable[ShardSet]]
+AskOwner = Callable[[BoardWindow, int], Awaitable[tuple[int, int]]]
 
 
 class SortedSets:
@@ -147,7 +112,7 @@ class SortedSets:
         projector: knows this shard's newest watermark; older data from the primary is rejected.
         replica: tried first, if given.
 
-    ask_owner: gets a set's state from another shard's process where Redis is inconclusive.
+    ask_owner: gets a set's (size, lsn) from another shard's process where Redis is inconclusive.
     """
 
     def __init__(
@@ -162,15 +127,14 @@ class SortedSets:
         self.own, self.shards = config.served[0], range(count)
         self.health = ReadHealth(lambda: projector.watermark is not None)
         self._must_split = client.is_cluster
-        self._keys = [Keys(shard) for shard in self.shards]
-        self._rings = [name_of_shard(ring, each, count) for each in self.shards]
-        self._rings[self.own] = ring
-        self._region = config.agent.region
+        region = config.agent.region
+        self._owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
+        self._owners[self.own] = ring, region
         self._client, self._replica = client, replica
         self._readers = readers
         self._projector = projector
         self.ask_owner: AskOwner | None = None
-        self._floors: dict[int, _Progress] = {}  # older data of a shard is not served
+        self._floors: dict[int, Progress] = {}  # older data of a shard is not served
         self._known: Watermark | None = None  # kept while the primary is down
 
     async def read(
@@ -189,40 +153,39 @@ class SortedSets:
             Unavailable: `rank_store_down`, `rebuilding`, or `busy` if a shard's process is needed
                 and unreachable.
         """
-        fetch = partial(self._fetch_or_split, placed, steps, shards, split)
+        fetch = partial(self._fetch_current, placed, steps, shards, split)
         for _ in range(TRIES_MAX):
             try:
-                heads, results, is_split = await self.health.watch(fetch)
+                sets, results, is_split = await self.health.watch(fetch)
             except (RedisError, OSError) as error:
                 raise _down() from error
-            sets = await self._check(placed, heads)
-            if sets is not None:
-                total = sum(each.size for each in sets.values())
-                as_of = reduce(least_as_of, (each.as_of for each in sets.values()))
-                lsn = sets[self.own].lsn
+            if await self._is_complete(placed, sets):
+                total = sum([each.size for each in sets.values()])
+                as_of = reduce(least_as_of, [each.as_of for each in sets.values()])
+                lsn = sets[self.own].progress.lsn
                 return Reading(results, sets, placed.encoding, total, lsn, as_of, is_split)
-        raise _rebuilding(f"{_name(placed)} is being rebuilt")
+        raise rebuilding(f"{_name(placed)} is being rebuilt")
 
     def require_newest(self) -> None:
         """From now on, serve nothing older than what this shard has projected so far."""
         if (watermark := self._projector.watermark) is not None:
-            self._floors[self.own] = _Progress.of(watermark)
+            self._floors[self.own] = Progress.of(watermark)
 
     async def require_newest_of(self, placed: BoardWindow, shard: int) -> None:
         """From now on, serve nothing older than what another shard's process serves."""
         assert self.ask_owner is not None
         before = self._floors.get(shard)
-        lsn = (await self.ask_owner(placed, shard)).lsn
+        _, lsn = await self.ask_owner(placed, shard)
         floor = self._floors.get(shard)
         if floor is None or floor is before or floor.lsn < lsn:
-            self._floors[shard] = _Progress(None, lsn)
+            self._floors[shard] = Progress(None, lsn)
 
     async def require_write(self, shard: int, stamp: tuple[int, int]) -> bool:
         """Whether a shard's watermark covers a write. If so, nothing older is served again."""
 
         async def fetch() -> list[dict[bytes, bytes]]:
             ((client, _),) = await self._client.by_node([shard])
-            return await client.hashes([self._keys[shard].watermark])
+            return await client.hashes([Keys(shard).watermark])
 
         try:
             (fields,) = await self.health.watch(fetch)
@@ -231,62 +194,50 @@ class SortedSets:
         watermark = watermark_in(fields)
         if watermark is None or not watermark.covers(stamp):
             return False
-        self._raise_floor(shard, _Progress.of(watermark))
+        self._raise_floor(shard, Progress.of(watermark))
         return True
 
-    def _raise_floor(self, shard: int, progress: _Progress) -> None:
+    def _raise_floor(self, shard: int, progress: Progress) -> None:
         if not progress.is_behind(self._floors.get(shard)):
             self._floors[shard] = progress
 
-    async def _fetch_or_split(
-        self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
-    ) -> tuple[dict[int, _Head], list[list[Any]], bool]:
-        """Fetch in one call where possible. The last value is whether the read was split."""
-        if len(shards) == 1 or not (split or self._must_split):
-            try:
-                return *await self._fetch_current(placed, steps, shards, split=False), False
-            except ResponseError as error:
-                if not is_cross_slot(error):
-                    raise
-                self._must_split = True
-        return *await self._fetch_current(placed, steps, shards, split=True), len(shards) > 1
-
     async def _fetch_current(
         self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
-    ) -> tuple[dict[int, _Head], list[list[Any]]]:
+    ) -> _Fetched:
         """Fetch from a recent replica or the primary, reconnecting if the primary is stale."""
         if self._replica is not None:
             with suppress(RedisError, OSError, Unavailable):
-                heads, results = await self._fetch(self._replica, placed, steps, shards, split)
-                if self._is_recent(heads):
-                    return heads, results
+                fetched = await self._fetch(self._replica, placed, steps, shards, split)
+                if self._is_recent(fetched.sets):
+                    return fetched
         for _ in range(TRIES_MAX):
             known = self._projector.watermark
-            floors = {**self._floors, self.own: _Progress.of(known) if known else None}
-            heads, results = await self._fetch(self._client, placed, steps, shards, split)
-            stale = [each for each in shards if heads[each].progress.is_behind(floors.get(each))]
+            floors = {**self._floors, self.own: Progress.of(known) if known else None}
+            fetched = await self._fetch(self._client, placed, steps, shards, split)
+            sets = fetched.sets
+            stale = [each for each in shards if sets[each].progress.is_behind(floors.get(each))]
             if not stale:
-                for shard, head in heads.items():
+                for shard in shards:
                     if shard != self.own:
-                        self._raise_floor(shard, head.progress)
-                return heads, results
+                        self._raise_floor(shard, sets[shard].progress)
+                return fetched
             self._client.renewal.demand()
             for shard in stale:
                 if shard != self.own:
                     with suppress(Unavailable):
                         await self.require_newest_of(placed, shard)
         self._projector.look()
-        raise _rebuilding("Redis has lost recent updates")
+        raise rebuilding("Redis has lost recent updates")
 
-    def _is_recent(self, heads: Mapping[int, _Head]) -> bool:
+    def _is_recent(self, sets: Mapping[int, ShardSet]) -> bool:
         """Whether a replica is keeping up. Even idle shards renew their lease, so it shows lag."""
         known = self._known = self._projector.watermark or self._known
-        if any(head.progress.is_behind(self._floors.get(shard)) for shard, head in heads.items()):
+        if any(each.progress.is_behind(self._floors.get(shard)) for shard, each in sets.items()):
             return False
         if known is None:
             return True
-        lag_ms = known.lease_until_ms - min(head.lease_until_ms for head in heads.values())
-        return heads[self.own].progress.log == _Progress.of(known).log and lag_ms <= REPLICA_LAG_MS
+        lag_ms = known.lease_until_ms - min(each.lease_until_ms for each in sets.values())
+        return sets[self.own].progress.log == Progress.of(known).log and lag_ms <= REPLICA_LAG_MS
 
     async def _fetch(
         self,
@@ -295,25 +246,35 @@ class SortedSets:
         steps: Sequence[Step],
         shards: Sequence[int],
         split: bool,
-    ) -> tuple[dict[int, _Head], list[list[Any]]]:
-        if not split:
-            reply = await RANKS.call(client, *self._call(placed, steps, shards))
+    ) -> _Fetched:
+        """Fetch in one call where possible, and otherwise in one call per shard."""
+        sets: dict[int, ShardSet] = {}
+
+        def decode(shards: Sequence[int], reply: bytes) -> list[list[Any]]:
             heads, results = msgpack.unpackb(reply, raw=True)
-            return dict(zip(shards, map(self._head, shards, heads), strict=True)), results
+            for shard, head in zip(shards, heads, strict=True):
+                sets[shard] = shard_set_in(placed, self._owners[shard], *head)
+            return results  # type: ignore[no-any-return]
+
+        if len(shards) == 1 or not (split or self._must_split):
+            try:
+                reply = await RANKS.call(client, *_call(placed, steps, shards))
+                return _Fetched(sets, decode(shards, reply), is_split=False)
+            except ResponseError as error:
+                if not is_cross_slot(error):
+                    raise
+                self._must_split = True
         # A step that looks something up in its home shard is sent only there.
         indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
-        parsed: dict[int, _Head] = {}
-        results = [[] for _ in steps]
+        results: list[list[Any]] = [[] for _ in steps]
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
-            calls = [self._call(placed, [steps[i] for i in chosen[each]], [each]) for each in local]
+            calls = [_call(placed, [steps[i] for i in chosen[each]], [each]) for each in local]
             for shard, reply in zip(local, await RANKS.call_many(node, calls), strict=True):
-                (head,), parts = msgpack.unpackb(reply, raw=True)
-                parsed[shard] = self._head(shard, head)
-                for index, part in zip(chosen[shard], parts, strict=True):
+                for index, part in zip(chosen[shard], decode([shard], reply), strict=True):
                     results[index] += part
 
         if self._must_split:
@@ -321,87 +282,57 @@ class SortedSets:
         else:
             for shard in shards:  # not pipelined, so that Redis serves other clients in between
                 await fetch(client, [shard])
-        return parsed, results
+        return _Fetched(sets, results, is_split=True)
 
-    def _call(
-        self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]
-    ) -> ScriptCall:
-        window, keys = (placed.board.name, placed.window.id), list[str]()
-        for shard in shards:
-            names = self._keys[shard]
-            keys += (names.watermark, names.board(*window), names.meta(*window))
-        return keys, [pack((list(shards), placed.encoding.b, steps))]
-
-    def _head(self, shard: int, reply: Sequence[Any]) -> _Head:
-        watermark, meta, size = reply
-        if not all(watermark):
-            raise _rebuilding("ranks are being rebuilt")
-        ring, region, agent, log, lsn, as_of, lease_until_ms = watermark
-        try:
-            ring, region = ring.decode(), region.decode()
-            progress = _Progress((agent, log), int(lsn))
-            head = _Head(progress, _parse_as_of(as_of), int(lease_until_ms), tuple(meta), size)
-        except (ValueError, AttributeError):
-            raise _rebuilding("the watermark in Redis is corrupt") from None
-        if (ring, region) != (self._rings[shard], self._region):
-            raise _rebuilding(f"Redis belongs to ring {ring!r}, region {region!r}")
-        return head
-
-    async def _check(
-        self, placed: BoardWindow, heads: Mapping[int, _Head]
-    ) -> dict[int, ShardSet] | None:
-        """Describe each shard's set; None if one has appeared since it was read."""
-        sets, unconfirmed = dict[int, ShardSet](), list[int]()
-        encodings: dict[tuple[Any, ...], ScoreEncoding] = {}
-        for shard, head in heads.items():
-            fields, (computed_as_of, populated) = head.meta[:-2], head.meta[-2:]
-            has_meta = any(head.meta)
-            if has_meta and fields not in encodings:
-                encodings[fields] = _encoding(placed, fields)
-            if not head.size:
-                if populated == b"1":
-                    raise _rebuilding(f"Redis has evicted or lost {_name(placed)}")
-                if shard == self.own:
-                    await self._check_empty(placed, head.progress.lsn, has_meta=has_meta)
-                elif not populated:
-                    unconfirmed.append(shard)
-            as_of = as_of_in(computed_as_of.decode()) if computed_as_of else head.as_of
-            encoding = encodings.get(fields, placed.encoding)
-            sets[shard] = ShardSet(head.size, head.progress.lsn, as_of, encoding)
-        if unconfirmed:
-            assert self.ask_owner is not None
-            states = await asyncio.gather(*(self.ask_owner(placed, each) for each in unconfirmed))
-            if any(state.size for state in states):
-                return None
-        return sets
+    async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
+        """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
+        unconfirmed = []
+        for shard, each in sets.items():
+            if each.is_outdated:
+                raise rebuilding(f"{_name(placed)} is being rebuilt")
+            if each.size:
+                continue
+            if each.populated:
+                raise rebuilding(f"Redis has evicted or lost {_name(placed)}")
+            if shard == self.own:
+                await self._check_empty(placed, each.progress.lsn, has_meta=each.has_meta)
+            elif each.populated is None:
+                unconfirmed.append(shard)
+        if not unconfirmed:
+            return True
+        assert self.ask_owner is not None
+        states = await asyncio.gather(*(self.ask_owner(placed, each) for each in unconfirmed))
+        return not any(size for size, _ in states)
 
     async def _check_empty(self, placed: BoardWindow, lsn: int, *, has_meta: bool) -> None:
         """Raise `rebuilding` unless this shard's set is absent because the window is empty."""
         window = placed.board.name, placed.window.id
         if has_meta:
             if await self._projector.is_evicted(window, lsn):
-                raise _rebuilding(f"Redis has evicted {_name(placed)}")
+                raise rebuilding(f"Redis has evicted {_name(placed)}")
             return
         single = placed.window.name == placed.counted.series.name
         start = placed.space if single else placed.counted.prefix
         spaces = await self._readers.read(lambda snapshot: snapshot.spaces_of(start))
         if start in spaces if single else spaces:
             if self._projector.lacks_room(window):
-                raise _rebuilding(f"Redis has no memory for {_name(placed)}")
-            raise _rebuilding(f"{_name(placed)} is being rebuilt")
+                raise rebuilding(f"Redis has no memory for {_name(placed)}")
+            raise rebuilding(f"{_name(placed)} is being rebuilt")
 
 
-def _encoding(placed: BoardWindow, fields: Sequence[Any]) -> ScoreEncoding:
-    pairs = zip(META_FIELDS, fields, strict=True)
-    meta = {name: value.decode(errors="replace") for name, value in pairs if value}
-    if not fits(meta, placed):
-        raise _rebuilding(f"{_name(placed)} is being rebuilt")
-    return encoding_in(meta)
+def _call(placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]) -> ScriptCall:
+    numbers = tuple(shards)
+    keys = _keys_of(placed.board.name, placed.window.id, numbers)
+    return keys, [pack((numbers, placed.encoding.b, steps))]
 
 
-@lru_cache(256)
-def _parse_as_of(text: bytes) -> Mapping[str, int | None]:
-    return dict(json.loads(text).items())
+@lru_cache(1_024)
+def _keys_of(board: str, window: str, shards: tuple[int, ...]) -> Sequence[str]:
+    return [
+        key
+        for keys in map(Keys, shards)
+        for key in (keys.watermark, keys.board(board, window), keys.meta(board, window))
+    ]
 
 
 def _name(placed: BoardWindow) -> str:
@@ -413,12 +344,4 @@ def _down() -> Unavailable:
         "rank_store_down",
         "Redis is unavailable",  # the cause and the address appear only in the log
         hint="writes are still accepted; ranks resume when Redis recovers",
-    )
-
-
-def _rebuilding(detail: str) -> Unavailable:
-    return Unavailable(
-        "rebuilding",
-        detail,
-        hint="writes are still accepted; retry shortly, or see GET /v1/ring for progress",
     )

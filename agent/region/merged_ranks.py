@@ -17,8 +17,8 @@ from agent.ranks.histogram import (
     sample_positions,
 )
 from agent.ranks.keys import least_as_of
-from agent.ranks.reads import QUERIES_MAX, Query, Ranked, Ranks, View
-from agent.ranks.sorted_sets import ShardSet, Step
+from agent.ranks.reads import QUERIES_MAX, Ranked, Ranks, View
+from agent.ranks.sorted_sets import Step
 from agent.region.shard_client import ShardCall, Shards
 
 OFFSET_MAX = 10_000  # of a page: each shard gives all members up to there
@@ -71,7 +71,7 @@ class MergedRanks(Ranks):
 
     async def about(self, placed: BoardWindow, member: str) -> View:
         """A member's rank: an estimate where that is within 1%, otherwise exact."""
-        view = await self._ask(placed, Query("local_rank", member.encode(), b"", 0))
+        view = await self._ask(placed, self._member_step("local_rank", member))
         row, window = view.member, about(placed)
         if row is None:
             return view
@@ -104,6 +104,6 @@ class MergedRanks(Ranks):
             sampled = self._histograms[window] = histogram, reading.as_of
         return [sampled] * len(requests)
 
-    async def _ask_owner(self, placed: BoardWindow, shard: int) -> ShardSet:
+    async def _ask_owner(self, placed: BoardWindow, shard: int) -> tuple[int, int]:
         view = await SHARD_SIZE.ask(self._shards, shard, ShardMembers(*about(placed), []))
-        return ShardSet(view.total, view.lsn, view.as_of, placed.encoding)
+        return view.total, view.lsn
