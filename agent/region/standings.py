@@ -73,7 +73,7 @@ class Standings:
         shard, placed = subject[0], requests[-1][0]
         members = [member for _, names in requests for member in names]
         if shard == self._shards.own:
-            standings = await self._readers.read(
+            standings = await self._readers.read_briefly(
                 partial(read_standings, placed=placed, members=members)
             )
         else:

@@ -7,11 +7,13 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
+from agent.store.brief_reader import BriefReader
 from agent.store.schema import damage, is_damage, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
@@ -31,7 +33,7 @@ class Readers:
 
     def __init__(self, store: SqliteStore) -> None:
         self.store = store
-        self._connections = [_opened(store.path) for _ in range(THREADS)]
+        self._connections = [_opened(store.path) for _ in range(THREADS + 1)]
         self._local = threading.local()
         unused = iter(self._connections)
 
@@ -39,6 +41,7 @@ class Readers:
             self._local.db = next(unused)
 
         self._threads = ThreadPoolExecutor(THREADS, "tallyring-reader", take_connection)
+        self._brief = BriefReader()  # uses the last connection
         self._reads = asyncio.Semaphore(READS_MAX)
         self._damage = ""
         self._damaged = asyncio.Event()
@@ -57,6 +60,15 @@ class Readers:
                 return await asyncio.get_running_loop().run_in_executor(
                     self._threads, self._in_snapshot, function
                 )
+        except sqlite3.Error as error:
+            raise self._error_of(error) from error
+
+    async def read_briefly(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
+        """As `read`, for a few point lookups that a client is waiting for; see `BriefReader`."""
+        if not self._brief.is_available:
+            return await self.read(function)
+        try:
+            return await self._brief.run(partial(self._read_on, self._connections[-1], function))
         except sqlite3.Error as error:
             raise self._error_of(error) from error
 
@@ -137,12 +149,18 @@ class Readers:
         raise StoreError(self._damage)
 
     def _in_snapshot(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
-        with self.store.snapshot(self._local.db) as snapshot:
+        return self._read_on(self._local.db, function)
+
+    def _read_on(
+        self, db: sqlite3.Connection, function: Callable[[SqliteSnapshot], Result]
+    ) -> Result:
+        with self.store.snapshot(db) as snapshot:
             return function(snapshot)
 
     def close(self) -> None:
         """Wait for the running reads and close the connections."""
         self._threads.shutdown(wait=True)
+        self._brief.close()
         for connection in self._connections:
             connection.close()
 

@@ -1,0 +1,76 @@
+"""A thread for reads that usually take microseconds, but may have to wait for the disk.
+
+The event loop blocks until such a read ends, for at most `WAIT_S`. That is much cheaper than an
+asynchronous hand-over, in which the thread competes with the loop for the interpreter lock after
+every statement and then has to wake it. A read that takes longer continues in the background, and
+the loop does not block again for `PAUSE_S`. A slow disk therefore cannot stall it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar, cast
+
+Result = TypeVar("Result")
+WAIT_S = 0.002
+PAUSE_S = 0.05
+
+
+class BriefReader:
+    """Runs one function at a time on its own thread. For one event loop."""
+
+    def __init__(self) -> None:
+        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._available_s = 0.0
+        self._thread = threading.Thread(target=self._work, name="tallyring-brief", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_available(self) -> bool:
+        """Whether `run` may be called: no slow read is running or has just ended."""
+        return time.monotonic() >= self._available_s
+
+    async def run(self, function: Callable[[], Result]) -> Result:
+        """Return the function's result or raise its exception."""
+        outcome: SimpleQueue[Any] = SimpleQueue()
+        self._jobs.put(partial(_attempt, function, outcome))
+        try:
+            result, error = outcome.get(timeout=WAIT_S)
+        except Empty:
+            self._available_s = math.inf
+            ended: Future[None] = Future()
+            self._jobs.put(partial(self._resume, ended))
+            await asyncio.wrap_future(ended)
+            result, error = outcome.get_nowait()
+        if error is not None:
+            raise error
+        return cast("Result", result)
+
+    def _resume(self, ended: Future[None]) -> None:
+        self._available_s = time.monotonic() + PAUSE_S
+        if ended.set_running_or_notify_cancel():
+            ended.set_result(None)
+
+    def _work(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            job()
+
+    def close(self) -> None:
+        """Wait for the running function and stop the thread."""
+        self._jobs.put(None)
+        self._thread.join()
+        self._available_s = math.inf
+
+
+def _attempt(function: Callable[[], object], outcome: SimpleQueue[Any]) -> None:
+    try:
+        outcome.put((function(), None))
+    except Exception as error:  # noqa: BLE001 -- raised in the caller
+        outcome.put((None, error))

@@ -1,0 +1,90 @@
+"""Brief reads block the event loop only briefly, however slow the disk is."""
+
+import asyncio
+import sqlite3
+import threading
+
+import pytest
+
+from agent.errors import StoreError
+from agent.store import brief_reader
+from agent.store.snapshot import SqliteSnapshot
+from tests.integration.fixtures.api_rig import is_ready, running_api
+from tests.waiting import eventually
+
+
+@pytest.fixture
+async def api(tmp_path):
+    async with running_api(tmp_path) as running:
+        await eventually(lambda: is_ready(running))
+        yield running
+
+
+class HungDisk:
+    """Blocks every call until it is released."""
+
+    def __init__(self):
+        self.released = threading.Event()
+        self.threads = []
+
+    def wait(self):
+        self.threads.append(threading.current_thread())
+        assert self.released.wait(60), "the event loop never released the disk"
+
+    async def has_blocked(self, count):
+        async def calls():
+            return len(self.threads)
+
+        await eventually(calls, equals=count)
+
+
+async def test_requests_are_served_while_a_rank_read_waits_for_the_disk(api, monkeypatch):
+    await api.define("cup", rule="best")
+    entries = [{"member": "ann", "score": 5, "data": {"car": 7}}]
+    written = await api.call("POST", "/v1/boards/cup/entries", {"entries": entries})
+    path = "/v1/boards/cup/entries/ann"
+    assert (await api.call("GET", f"{path}?after={written.body['position']}")).status == 200
+    disk, values_of = HungDisk(), SqliteSnapshot.values_of
+
+    def slow(snapshot, keys):
+        disk.wait()
+        return values_of(snapshot, keys)
+
+    monkeypatch.setattr(SqliteSnapshot, "values_of", slow)
+    reading = asyncio.create_task(api.call("GET", path))
+    try:
+        await disk.has_blocked(1)
+        assert (await api.call("GET", f"{path}?details=false")).body["rank"] == 1
+        assert not reading.done()
+    finally:
+        disk.released.set()
+    assert (await reading).body["data"] == {"car": 7}
+    assert threading.current_thread() not in disk.threads
+
+
+async def test_other_reads_bypass_a_slow_one_and_a_cancelled_result_is_dropped(api, monkeypatch):
+    monkeypatch.setattr(brief_reader, "PAUSE_S", 0.0)
+    readers, disk = api.services.readers, HungDisk()
+    slow = asyncio.create_task(readers.read_briefly(lambda _: disk.wait()))
+    try:
+        await disk.has_blocked(1)
+        other = await readers.read_briefly(lambda _: threading.current_thread())
+        assert other is not disk.threads[0]
+        slow.cancel()
+        await asyncio.wait([slow])
+    finally:
+        disk.released.set()
+
+    async def thread():
+        return await readers.read_briefly(lambda _: threading.current_thread())
+
+    await eventually(thread, equals=disk.threads[0])
+
+
+async def test_errors_reach_the_caller(api):
+    readers = api.services.readers
+    with pytest.raises(ZeroDivisionError):
+        await readers.read_briefly(lambda _: 1 / 0)
+    with pytest.raises(StoreError) as raised:
+        await readers.read_briefly(lambda snapshot: snapshot.connection.execute("SELECT nothing"))
+    assert isinstance(raised.value.__cause__, sqlite3.Error)
