@@ -6,8 +6,10 @@ used after a change of the board's definition, bans or erasures, nor for reads w
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TypeAlias
 
@@ -51,6 +53,26 @@ class TopPages:
         self._overload = overload
         self._pages: LRUCache[tuple[str, str, int], _Kept] = LRUCache(PAGES_MAX)
         self._since: LRUCache[str, tuple[Policy, int]] = LRUCache(BOARDS_MAX)
+        self._refills: dict[tuple[str, str, int], asyncio.Event] = {}
+
+    @contextmanager
+    def refilling(self, key: tuple[str, str, int]) -> Iterator[None]:
+        """Mark a page as being read. Call `answer` before the next turn of the event loop."""
+        ended = self._refills[key] = asyncio.Event()
+        try:
+            yield
+        finally:
+            ended.set()
+            if self._refills.get(key) is ended:
+                del self._refills[key]
+
+    async def wait_for_refill(self, key: tuple[str, str, int]) -> bool:
+        """Wait if another request is reading a page, so that an expired one is built only once.
+
+        Returns whether it waited. The page may still be missing, for example after an error.
+        """
+        ended = self._refills.get(key)
+        return ended is not None and await ended.wait()
 
     def since(self, state: State, board: str) -> int:
         """The log position from which on a page follows the board's present definition and bans."""

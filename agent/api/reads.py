@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from aiohttp import web
 
 from agent.api.call import Call
@@ -39,11 +41,15 @@ async def _top_page(call: Call) -> web.Response:
     key = board, services.window(board, window).window.id, limit
     state, now_ms = services.queue.state, services.now_ms()
     cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
+    if cached is None and await cache.wait_for_refill(key):
+        state, now_ms = services.queue.state, services.now_ms()
+        cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is not None:
         return cached
     since = cache.since(state, board)
     request = ShowTop(board=board, window=window, limit=limit, max_lag_ms=query["max_lag_ms"])
-    top = await dispatch(services, call.caller, show_top, request)
+    with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
+        top = await dispatch(services, call.caller, show_top, request)
     # Where another agent of the region projects, the lsn is one of its log.
     is_current = top.lsn >= since or not services.projector.follows
     keep = is_current and services.config.api.cache_top_pages
