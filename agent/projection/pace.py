@@ -11,6 +11,7 @@ from agent.config import ProjectionSection
 from agent.projection.conditional_writer import RENEWALS
 
 REST_TIMES, REST_MAX_S = 2.0, 0.25  # after a turn, a rest of so many times what it took
+REST_PER_COMMIT_S = 0.02  # up to `projection.interval_s`
 READER_POLL_S = 0.02  # between reads of another agent's watermark, while a reader waits for it
 
 
@@ -28,6 +29,11 @@ class Pace:
         self._woken = asyncio.Event()
         self._asked = asyncio.Event()
         self._waiters = 0
+        self._commits = self._turn_commits = 0  # since the last turn began, and before that
+
+    def committed(self) -> None:
+        """Count a commit toward the rest after the turn that projects it."""
+        self._commits += 1
 
     def wake(self) -> None:
         """Begin the next turn, if this agent projects: there was a commit."""
@@ -42,10 +48,12 @@ class Pace:
         """Note that a turn begins: each later wake-up leads to another turn."""
         self._began_s = asyncio.get_running_loop().time()
         self._woken.clear()
+        self._asked.clear()
+        self._turn_commits, self._commits = self._commits, 0
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Poll often within this context, while another agent projects."""
+        """Take turns promptly within this context, or poll often while another agent projects."""
         self._waiters += 1
         self._asked.set()
         try:
@@ -62,18 +70,21 @@ class Pace:
         return True
 
     async def pause(self) -> None:
-        """Wait for a commit, at most `look_s` and at least `interval_s` after the last turn.
+        """Rest after a turn, then wait for a commit, at most `look_s` in all.
 
-        So commits share a turn under load. A turn costs about as much as a hundred increments:
-        where it takes long, as processors are busy, the next one begins later.
+        A turn costs about as much as a hundred increments, so commits share one under load: the
+        rest grows with the commits of the last turn, up to `interval_s`. A waiting reader cancels
+        that growth. The rest also grows with the turn's duration, which covers a busy CPU.
         """
-        loop = asyncio.get_running_loop()
-        took_s = loop.time() - self._began_s
-        rest_s = max(self._section.interval_s, min(REST_MAX_S, REST_TIMES * took_s))
-        next_s = loop.time() + rest_s
-        await is_set_within(self._woken, self.look_s)
-        if loop.time() < next_s:
-            await asyncio.sleep(next_s - loop.time())
+        clock, interval_s = asyncio.get_running_loop().time, self._section.interval_s
+        ended_s = clock()
+        batching_s = min(interval_s, self.look_s, REST_PER_COMMIT_S * self._turn_commits)
+        busy_s = min(REST_MAX_S, REST_TIMES * (ended_s - self._began_s))
+        await asyncio.sleep(max(busy_s, min(interval_s, REST_PER_COMMIT_S)))
+        if not self._waiters and clock() < ended_s + batching_s:
+            await is_set_within(self._asked, ended_s + batching_s - clock())
+        if not self._woken.is_set():
+            await is_set_within(self._woken, ended_s + self.look_s - clock())
 
     async def rest(self) -> None:
         """Wait before the next read of another agent's watermark; shortly if a reader waits."""

@@ -152,6 +152,7 @@ class Projector:
 
     def committed(self, _commit: Commit) -> None:
         """Project a commit soon. Called after each commit, on the event loop."""
+        self._pace.committed()
         self.wake()
 
     def wake(self) -> None:

@@ -1,0 +1,42 @@
+"""The projector rests longer under sustained writes, but not while a reader waits."""
+
+import asyncio
+
+import pytest
+
+from agent.config import ProjectionSection
+from agent.projection.pace import REST_PER_COMMIT_S, Pace
+
+HOUR_S = 3_600
+SLOW = ProjectionSection(interval_s=HOUR_S, check_s=HOUR_S, lease_s=4 * HOUR_S)
+MANY = round(HOUR_S / REST_PER_COMMIT_S)
+
+
+def after_turn(commits, pace=None):
+    """A pace whose last turn projected some commits, with another commit pending."""
+    pace = pace or Pace(SLOW)
+    for _ in range(commits):
+        pace.committed()
+    pace.begin()
+    pace.wake()
+    return pace
+
+
+async def test_occasional_commit_is_projected_without_the_interval():
+    pace = after_turn(1, after_turn(MANY))
+    await asyncio.wait_for(pace.pause(), 30)
+
+
+async def test_rest_is_limited_by_the_interval():
+    pace = after_turn(MANY, Pace(ProjectionSection(check_s=HOUR_S, lease_s=4 * HOUR_S)))
+    await asyncio.wait_for(pace.pause(), 30)
+
+
+async def test_reader_ends_the_rest_under_sustained_writes():
+    pace = after_turn(MANY)
+    pause = asyncio.create_task(pace.pause())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(asyncio.shield(pause), 5 * REST_PER_COMMIT_S)
+    with pace.waiting():
+        await asyncio.wait_for(pause, 30)
+        await asyncio.wait_for(after_turn(MANY, pace).pause(), 30)
