@@ -12,21 +12,17 @@ from cachetools import TTLCache
 
 from agent.config import Config, GossipSection, TlsSection
 from agent.errors import ExchangeRefused
-from agent.gossip import wire
 from agent.gossip.frame import Call, Frame, Kind, array, pack_call, read_sender, unpack
 from agent.gossip.peer_call import CONTENT_TYPE, Answer, PeerCall, check_size
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
 from agent.gossip.routing import combined, is_final, routes_to
-from agent.replica.exchange import Reply
 from agent.shards import url_of
 from agent.tls import TLS_REQUIRED, Tls, describe, tls_of
 
 if TYPE_CHECKING:  # optional at run time
     from agent.tracing import Tracing
 
-# Messages above this are unpacked on a thread, so that they do not hold up the event loop.
-UNPACK_INLINE_BYTES_MAX = 4 * 1024
 # A firewall may silently drop connections to a shard's own port, so the first attempt is short.
 DIRECT_CONNECT_S = 1.0
 FORWARD_S = 300.0  # before the shard's own port is tried again
@@ -151,17 +147,6 @@ async def call_peer(
     if agent != link.name:
         raise ExchangeRefused("refused", f"{link.url} is agent {agent!r}, not {link.name!r}")
     return tuple(fields)
-
-
-async def unpack_reply(frame: Frame) -> Reply:
-    """Unpack the reply to an exchange; a long one on a thread.
-
-    Raises:
-        ExchangeRefused: malformed, truncated or too_large; the field is named.
-    """
-    if len(frame.payload) <= UNPACK_INLINE_BYTES_MAX:
-        return wire.unpack_reply(frame)
-    return await asyncio.to_thread(wire.unpack_reply, frame)
 
 
 async def _read(response: aiohttp.ClientResponse) -> bytes:

@@ -9,11 +9,12 @@ from dataclasses import replace
 import structlog
 
 from agent.errors import DamagedCell, ExchangeRefused, TallyringError
-from agent.gossip import wire
-from agent.gossip.client import Client, unpack_reply
+from agent.gossip import schedule, wire
+from agent.gossip.client import Client
 from agent.gossip.frame import Call, Kind, pack_call
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.gossip.unpacking import unpacked
 from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
 from agent.replica import exchange
@@ -82,7 +83,9 @@ class ExchangeClient:
     async def _round(self, link: PeerConnection) -> tuple[Request, Reply]:
         """Send one request. Its reply is merged now, or within a backlog during the next round."""
         peers, waits_for = self._peers, self._awaited(link)
+        began_s, poke_s = asyncio.get_running_loop().time(), peers.config.gossip.poke_s
         request, reply = await self._ask_while_merging(link, 0 if waits_for else link.chunks)
+        link.batches_until = began_s + schedule.batching_s(request, reply, poke_s)
         link.exchanges += 1
         view = peers.heard_reply(link, request, reply)
         await peers.check_reader(link.name, reply.cursor)
@@ -149,7 +152,7 @@ class ExchangeClient:
         except ExchangeRefused as error:
             await self._take_consequence(error)
             raise
-        reply = await unpack_reply(frame)
+        reply = await unpacked(wire.unpack_reply, frame, len(frame.payload))
         self._check_sender(link, reply)
         took_ms = peers.clock.monotonic_ms() - began_ms
         if zones is not None or link.boot != reply.sender.boot:

@@ -11,10 +11,11 @@ from http import HTTPStatus
 import structlog
 
 from agent.errors import DamagedCell, ExchangeRefused, Refused, TallyringError
-from agent.gossip import frame, proof, wire
+from agent.gossip import frame, proof, schedule, wire
 from agent.gossip.frame import Call, Kind
 from agent.gossip.peer_call import CONTENT_TYPE
 from agent.gossip.peers import Peers
+from agent.gossip.unpacking import unpacked
 from agent.gossip.zone_check import differing_zones
 from agent.replica import exchange
 from agent.replica.admission import Callers, confirmation, is_copy
@@ -75,7 +76,7 @@ class ExchangeServer:
             return self._problem(STATUS_OF[error.reason], error.reason, error.detail)
         status, flags = HTTPStatus.OK, 0
         try:
-            call = await asyncio.to_thread(frame.unpack_call, parts)
+            call = await unpacked(frame.unpack_call, parts, len(parts.payload))
             self._admit(call)
             payload = await self._handlers[call.kind](call)
         except ExchangeRefused as error:
@@ -128,7 +129,7 @@ class ExchangeServer:
 
     async def _exchange(self, call: Call) -> bytes:
         peers = self._peers
-        request = await asyncio.to_thread(wire.read_request, call)
+        request = await unpacked(wire.read_request, call, call.size)
         name = request.sender.agent
         peers.joining.pop(name, None)  # it has read its snapshot
         view = peers.heard_request(request)
@@ -157,6 +158,8 @@ class ExchangeServer:
         if link is not None:
             now_s = asyncio.get_running_loop().time()
             link.reachable.set()
+            batching_s = schedule.batching_s(request, reply, peers.config.gossip.poke_s)
+            link.batches_until = now_s + schedule.CALLED_FACTOR * batching_s
             if not exchange.is_probe(request):
                 link.succeeded(now_s, peers.now_ms())
             if reply.chunks:

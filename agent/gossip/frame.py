@@ -13,6 +13,7 @@ over, so that newer agents can say more.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -51,13 +52,17 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call of a peer. `number` rises with every call of a process."""
+    """One call of a peer. `number` rises with every call of a process.
+
+    size: the payload's bytes on the wire, if the call was received.
+    """
 
     kind: Kind
     ring: str
     number: int
     sender: Sender
     body: tuple[Any, ...] | list[Any]
+    size: int = dataclasses.field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +159,7 @@ def unpack_call(parts: Frame) -> Call:
         integer(number, "n", 0),
         read_sender(sender),
         array(body, "body"),
+        len(parts.payload),
     )
 
 

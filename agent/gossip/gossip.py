@@ -29,6 +29,8 @@ from agent.store.committer import Commit
 
 logger = structlog.get_logger()
 
+TIMER_RESOLUTION_S = 0.001
+
 
 class Gossip:
     """Exchanges state with peers until it is cancelled.
@@ -165,6 +167,7 @@ class Gossip:
         loop = asyncio.get_running_loop()
         while True:
             await link.due.wait()
+            await self._collect_rows(link)
             link.due.clear()
             turns = self._failing_in_flight if link.failures_in_a_row else self._in_flight
             try:
@@ -191,6 +194,20 @@ class Gossip:
                 self._failed(link, error, answered=True)
             except TallyringError as error:
                 self._failed(link, error)
+
+    async def _collect_rows(self, link: PeerConnection) -> None:
+        """Delay a due exchange under sustained writes, unless a client waits for replication.
+
+        The peer's own exchanges carry the rows meanwhile and extend the delay. It ends after one
+        interval, because only a caller learns clock offsets and acknowledgements.
+        """
+        clock, settings = asyncio.get_running_loop().time, self._settings
+        latest_s = clock() + settings.interval_s
+        while not self._peers.waiters:
+            left_s = min(link.batches_until, latest_s) - clock()
+            if left_s < TIMER_RESOLUTION_S:
+                return
+            await asyncio.sleep(min(left_s, settings.poke_s))
 
     async def _wait_until_reachable(self, link: PeerConnection) -> None:
         """Probe a peer until it responds or calls. A probe does not wait for the previous one.

@@ -58,6 +58,7 @@ class PeerConnection(Endpoint):
     chunks, ahead: how many chunks to request next, and those to merge during that request.
     reachable: set when it calls, or responds to a probe.
     pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
+    batches_until: until when to collect rows for the next exchange (`schedule.batching_s`).
     """
 
     log: int = 0
@@ -78,6 +79,7 @@ class PeerConnection(Endpoint):
     reachable: asyncio.Event = field(default_factory=asyncio.Event)
     pulled_from: int = 0
     pulls_until: float = 0.0
+    batches_until: float = 0.0
     due: asyncio.Event = field(default_factory=asyncio.Event)
     began: float = 0.0
     last_success: float | None = None

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from importlib.metadata import version
 
@@ -91,6 +92,7 @@ class Peers:
         self._views: LRUCache[int, PeerView] = LRUCache(VIEWS_MAX)
         self._number = FIRST_NUMBER
         self._heard = asyncio.Event()
+        self.waiters = 0  # see `waiting`
         # Damaged cells until they are repaired, with why the last try failed.
         self.damaged: dict[Key, str] = {}
         self.damage_found: Callable[[], None] = lambda: None
@@ -234,17 +236,27 @@ class Peers:
         """Whether a peer has confirmed that it durably has a commit."""
         return self.view_of(name).covers({inc: seq})
 
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Do not delay exchanges to batch rows within this context: a request waits for one."""
+        self.waiters += 1
+        try:
+            yield
+        finally:
+            self.waiters -= 1
+
     async def replicated(self, inc: int, seq: int, timeout_s: float) -> bool:
         """Wait until an agent of another region has a commit durably; returns whether one has."""
         region = self.config.agent.region
         try:
-            async with asyncio.timeout(timeout_s):
-                while not any(
-                    self.holds(agent.name, inc, seq)
-                    for agent in self.others()
-                    if agent.region != region and agent.status == Status.ACTIVE
-                ):
-                    await self._heard.wait()
+            with self.waiting():
+                async with asyncio.timeout(timeout_s):
+                    while not any(
+                        self.holds(agent.name, inc, seq)
+                        for agent in self.others()
+                        if agent.region != region and agent.status == Status.ACTIVE
+                    ):
+                        await self._heard.wait()
         except TimeoutError:
             return False
         return True

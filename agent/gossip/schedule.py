@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from random import Random
 from typing import TypeVar
 
+from agent.replica.exchange import Reply, Request
+
 Peer = TypeVar("Peer")
 JITTER = 0.2
 BACKOFF_FIRST_S = 1.0
@@ -15,6 +17,10 @@ PROBE_S = 0.8  # with jitter, less than a second
 PROBED_ERRORS = frozenset({"unreachable", "refused"})
 PARTIAL_FANOUT_STALEST = 1
 PARTIAL_FANOUT_RANDOM = 2
+BATCH_ROWS_PER_POKE, BATCH_POKES_MAX = 4, 4
+# The called agent waits longer, so that the caller stays the same. Concurrent exchanges in both
+# directions would carry each row twice.
+CALLED_FACTOR = 1.5
 
 
 def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[Peer]:
@@ -32,6 +38,18 @@ def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[
         *stalest_first[:PARTIAL_FANOUT_STALEST],
         *random.sample(rest, PARTIAL_FANOUT_RANDOM),
     ]
+
+
+def batching_s(request: Request, reply: Reply, poke_s: float) -> float:
+    """How long after the start of an exchange its caller collects rows for the next one.
+
+    The fixed cost of an exchange exceeds that of dozens of rows, so the time grows with the rows
+    that it carried. A backlog is never delayed.
+    """
+    if not (reply.head and request.push is not None and request.push.head):
+        return 0.0
+    rows = sum(len(chunk.rows) for chunk in (request.push, *reply.chunks))
+    return poke_s * min(BATCH_POKES_MAX, rows // BATCH_ROWS_PER_POKE)
 
 
 def jittered(interval_s: float, random: Random) -> float:

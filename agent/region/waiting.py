@@ -107,10 +107,11 @@ async def _shown(region: Region, awaited: Awaited) -> bool:
 
 async def _stored(region: Region, position: Position, until_s: float) -> None:
     try:
-        async with asyncio.timeout_at(until_s):
-            # An event for each commit would burden every write for a read that is rare.
-            while not position.covered(region.queue.state):  # noqa: ASYNC110
-                await asyncio.sleep(POLL_S)
+        with region.peers.waiting():
+            async with asyncio.timeout_at(until_s):
+                # An event for each commit would burden every write for a read that is rare.
+                while not position.covered(region.queue.state):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
     except TimeoutError:
         raise _late(region, position) from None
 

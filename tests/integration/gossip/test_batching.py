@@ -1,0 +1,78 @@
+"""Exchanges are batched under sustained writes, but never while a request waits for one."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from agent.gossip import schedule
+from agent.replica.exchange import Chunk, Reply, Request
+from tests.integration.fixtures import gossip_rig
+from tests.waiting import eventually
+
+HOUR_S = 3_600
+
+
+def chunk(rows, *, head=True):
+    return Chunk(1, 0, rows, head, (None,) * rows)
+
+
+@pytest.mark.parametrize(
+    ("pushed", "pulled", "pokes"),
+    [
+        (chunk(0), chunk(0), 0),
+        (chunk(3), chunk(0), 0),
+        (chunk(4), chunk(4), 2),
+        (chunk(0), chunk(500), 4),
+        (chunk(500, head=False), chunk(0), 0),
+        (chunk(0), chunk(500, head=False), 0),
+        (None, chunk(500), 0),
+        (chunk(500), None, 0),
+    ],
+)
+def test_delay_grows_with_the_rows_and_spares_backlogs(pushed, pulled, pokes):
+    request = Request(None, b"", None, b"", None, pushed)
+    assert schedule.batching_s(request, Reply(None, b"", None, pulled, None, 0), 1.0) == pokes
+
+
+@pytest.fixture
+def endless_batching(monkeypatch):
+    monkeypatch.setattr(schedule, "batching_s", lambda *_: HOUR_S)
+
+
+@pytest.mark.usefixtures("endless_batching")
+async def test_delay_ends_after_one_interval(tmp_path):
+    async with (
+        gossip_rig.running(tmp_path, "a", calls=False) as a,
+        gossip_rig.running(tmp_path, "b", [a.url]) as b,
+    ):
+        for total in (1, 2):
+            await b.add("ann", 1)
+
+            async def arrived(total=total):
+                return await a.total("ann") == total
+
+            await eventually(arrived)
+
+
+@pytest.mark.usefixtures("endless_batching")
+async def test_waiting_for_replication_ends_the_delay(tmp_path, monkeypatch):
+    config_of = gossip_rig.config_of
+
+    def rarely(*arguments):
+        config = config_of(*arguments)
+        return replace(config, gossip=replace(config.gossip, interval_s=HOUR_S))
+
+    monkeypatch.setattr(gossip_rig, "config_of", rarely)
+    async with (
+        gossip_rig.running(tmp_path, "a", calls=False) as a,
+        gossip_rig.running(tmp_path, "b", [a.url]) as b,
+    ):
+        await b.add("ann", 1)
+        assert await b.peers.replicated(b.queue.state.inc, b.queue.state.seq, 30)
+        await b.add("ann", 1)
+        await asyncio.sleep(10 * b.config.gossip.poke_s)
+        assert await a.total("ann") == 1
+        assert await b.peers.replicated(b.queue.state.inc, b.queue.state.seq, 30)
+        assert await a.total("ann") == 2
+        assert b.peers.waiters == 0
