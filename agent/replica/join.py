@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from agent.boards.bans import BY_ITSELF, ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
@@ -249,7 +249,7 @@ class Join:
         """Note the incarnation of a sketch: after an import the ring's cells may not name it."""
         seen = self.batch.state.seen
         if inc not in seen and inc <= INT64_MAX:
-            self.batch.state = replace(self.batch.state, seen={**seen, inc: 0})
+            self.batch.state = self.batch.state.updated(seen={**seen, inc: 0})
 
     def _follow_record(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
         """Join the slots that a record names: an agent that has a record has what it did (rule V).
@@ -310,7 +310,7 @@ class Join:
         batch = self.batch
         hlc = hybrid_clock.receive(batch.state.hlc, hybrid_time, batch.now_ms)
         if hlc != batch.state.hlc:
-            batch.state = replace(batch.state, hlc=hlc)
+            batch.state = batch.state.updated(hlc=hlc)
 
     def _ban_again(self, ban: Row | None, lift: Row) -> bool:
         """Write a ban again that was lifted because a shorter one of another region ended.

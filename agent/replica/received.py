@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import ReadSet
@@ -112,12 +112,12 @@ class Merge(_FromPeer):
             and not state.ring.with_rows(batch.rows.values()).peers_of(state.agent)
         ):
             # Who else is in the ring may come later: alone, this agent would agree with itself.
-            batch.state = replace(batch.state, caught_up=False)
+            batch.state = batch.state.updated(caught_up=False)
         moved = Reading(self.peer, exchange.advanced(chunk, read_to))
         if moved != reading:
             cursors = read_further(batch.state.cursors, chunk.log, moved)
-            batch.state = replace(batch.state, cursors=cursors)
-        batch.state = replace(batch.state, seen=seen_further(batch.state.seen, chunk.rows))
+            batch.state = batch.state.updated(cursors=cursors)
+        batch.state = batch.state.updated(seen=seen_further(batch.state.seen, chunk.rows))
         if chunk.head and self.vv is not None:
             self._claim(batch, self.vv)
         return Merged(True, changed)
@@ -135,7 +135,7 @@ class Merge(_FromPeer):
         if len(times) > TIMES_MAX:
             times = {name: ms for name, ms in times.items() if name in state.ring.agents}
         joined = exchange.vv_join(state.vv, vv)
-        batch.state = replace(batch.state, vv=joined, times=times)
+        batch.state = batch.state.updated(vv=joined, times=times)
 
 
 def _not_ahead(times: Times, latest_ms: int) -> Times:

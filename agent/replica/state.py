@@ -33,7 +33,7 @@ _OWN = {MARKS_SPACE: "marks", BANS_SPACE: "bans", ERASED_SPACE: "erased"}  # fie
 ASIDE_KEPT_MAX = 1_000  # impossible values that are named; the others only stored
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class State:
     """The state of an agent beside its cells; durable with them, except `times`.
 
@@ -84,6 +84,13 @@ class State:
     touched_floor: int = 0
     aside: Mapping[Key, Aside] = field(default_factory=dict)
 
+    def updated(self, **changes: object) -> State:
+        """As `dataclasses.replace`, at a tenth of its cost: each commit makes several copies."""
+        assert changes.keys() <= vars(self).keys()
+        state = object.__new__(State)
+        object.__setattr__(state, "__dict__", vars(self) | changes)
+        return state
+
     @property
     def live_records(self) -> int:
         """How many records are within their retention."""
@@ -122,7 +129,7 @@ class State:
     def copied(self, space: bytes) -> State:
         """The same state with a copy of one own space's content, which `note` may change."""
         content = getattr(self, _OWN[space])
-        return replace(self, **{_OWN[space]: content.copy()})
+        return self.updated(**{_OWN[space]: content.copy()})
 
     def with_aside(self, row: Row) -> State:
         """The same state after a cell changed that keeps an impossible value."""
@@ -132,7 +139,7 @@ class State:
         kept.pop(row.key, None)
         if value is not None and not value.dismissed and len(kept) < ASIDE_KEPT_MAX:
             kept[row.key] = value
-        return replace(self, aside=kept)
+        return self.updated(aside=kept)
 
     def note(self, row: Row) -> None:
         """Apply a changed cell of an own space in place: only to a copy that `copied` made."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from agent.boards.possible import is_possible
@@ -112,7 +112,7 @@ class Committer:
         state, disk_low = self.state, self.disk_low
         expired = self._live_keys.expired(state, now_ms)
         if expired != state.expired_records or disk_low != state.disk_low:
-            self.state = replace(state, expired_records=expired, disk_low=disk_low)
+            self.state = state.updated(expired_records=expired, disk_low=disk_low)
 
     def _run_or_fail(
         self, commit: Commit, operations: Sequence[Operation], now_ms: int
@@ -172,7 +172,7 @@ class Committer:
                 return [self._store.change_final(change)]
             case DropSpaces(spaces):
                 cells = self._store.drop_spaces([*filter(self.state.marks.collects, spaces)])
-                self.state = replace(self.state, records=self._store.state().records)
+                self.state = self.state.updated(records=self._store.state().records)
                 return [Merged(True, cells)]
             case CountedWrite() as counted if not self._holds(counted):
                 operations = [counted.write]
@@ -225,7 +225,7 @@ class Committer:
             raise _RetiredMeanwhile
         if after.seq != self.state.seq:
             # What follows from a chunk would have a number that was used already.
-            self.state = replace(self.state, retired_because=after.retired_because)
+            self.state = self.state.updated(retired_because=after.retired_because)
             raise _RetiredMeanwhile
 
     def _retires(self, operation: Operation) -> bool:
@@ -244,7 +244,7 @@ class Committer:
         before = self.state
         rows = [row for row in operation.rows if is_possible(row)]
         changed = self._store.mend(rows, operation.correction)
-        self.state = replace(self._store.state(), times=before.times)
+        self.state = self._store.state().updated(times=before.times)
         commit.rows += self.state.lsn - before.lsn
         commit.mended = True
         return Merged(True, changed)
