@@ -4,8 +4,8 @@ A slow client skips states, as it always gets the newest one. An event's id iden
 any agent of the region can continue the stream, and sends nothing that the client has already.
 
 A browser's `EventSource` can't send a token in a header. So a client with a token asks for a URL
-that holds a proof instead: a keyed hash of board, window, end, and the token's entry in the tokens
-file. Each agent with that file accepts it; removing the token revokes it.
+that holds a proof instead: a keyed hash of board, window, group, end, and the token's entry in the
+tokens file. Each agent with that file accepts it; removing the token revokes it.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from agent.errors import Refused, Unauthorized
 from agent.limits import LIVE_URL_S
 from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
+from agent.service.groups import ranks_within
 from agent.service.ranks import find_window, page_answer
 from agent.service.services import Services
 from agent.service.tokens import Token
@@ -53,16 +54,21 @@ async def make_live_url(call: Call) -> LiveUrlAnswer:
     board, window = await _find_board(call), call.query["window"]
     end_s = call.services.now_ms() // 1000 + LIVE_URL_S
     secret = call.services.peers.secrets.current()[0]
-    query = {"limit": call.query["limit"]} | ({} if window is None else {"window": window})
-    query["token"] = f"{end_s}.{_proof(secret, call.caller, board, window, end_s)}"
+    given = {name: call.query[name] for name in ("limit", "window", "group")}
+    query = {name: value for name, value in given.items() if value is not None}
+    proof = _proof(secret, call.caller, board, window, end_s, given["group"])
+    query["token"] = f"{end_s}.{proof}"
     url = f"/v1/boards/{board}/live?{urlencode(query)}"
     return LiveUrlAnswer(url, rfc3339(end_s * 1000))
 
 
 async def _find_board(call: Call, after: str | None = None) -> str:
-    """Return the board's name, once the requested window exists and includes `after`."""
+    """Return the board's name, once its window includes `after`. Rejects an invalid group."""
     request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
-    return (await dispatch(call.services, call.caller, find_window, request)).board
+    board = (await dispatch(call.services, call.caller, find_window, request)).board
+    placed = call.services.window(board, request.window)
+    ranks_within(call.services, placed, call.query["group"], is_page=True)
+    return board
 
 
 def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
@@ -81,17 +87,20 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
     for token in services.tokens.tokens():
         if "read" in token.scopes and token.allows(board):
             for secret in services.peers.secrets.current():
-                right = _proof(secret, token, board, window, int(end))
+                right = _proof(secret, token, board, window, int(end), values.get("group"))
                 if hmac.compare_digest(right.encode(), proof.encode()):  # texts must be ASCII
                     return token
     raise Unauthorized(
-        "token: not valid for this board and window, or created with a revoked token", hint=hint
+        "token: not valid for this board, window and group, or created with a revoked token",
+        hint=hint,
     )
 
 
-def _proof(secret: bytes, maker: Token, board: str, window: str | None, end_s: int) -> str:
+def _proof(
+    secret: bytes, maker: Token, board: str, window: str | None, end_s: int, group: str | None
+) -> str:
     key = hmac.digest(secret, _INFO, "sha256")
-    text = msgspec.json.encode([maker.sha256, board, window, end_s])
+    text = msgspec.json.encode([maker.sha256, board, window, end_s, *([group] if group else [])])
     return urlsafe_b64encode(hmac.digest(key, text, "sha256")[:PROOF_BYTES]).decode()
 
 
@@ -111,15 +120,15 @@ async def show_live(call: Call) -> web.StreamResponse:
     if request.method == "HEAD":
         return response
     live = call.frontend.live
-    window, limit = query["window"], query["limit"]
+    window, limit, group = query["window"], query["limit"], query["group"]
 
     async def read_top() -> tuple[str, bytes]:
         now = services.window(name, window)
-        page = await page_answer(services, now, limit)
+        page = await page_answer(services, now, limit, group)
         return _id_of(page, now.board.generation), encode(page, JSON)
 
     call.hold(live.streams, 1)
-    channel = live.join(name, window, limit, call.holder, services.projector, read_top)
+    channel = live.join(name, window, limit, call.holder, services.projector, read_top, group)
     try:
         await response.prepare(request)
         await send(response, f"retry: {RETRY_MS}\n\n".encode(), DRAIN_S)

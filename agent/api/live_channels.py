@@ -1,7 +1,7 @@
 """Live channels: read each top once, however many clients stream it.
 
-Each board, window and limit has one reader. It reads when the projector has changed Redis, and
-publishes only changes.
+Each board, window, group and limit has one reader. It reads when the projector has changed Redis,
+and publishes only changes.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ class Channel:
     board: str
     window: str | None
     limit: int
+    group: str | None
     caller: str
     listeners: int = 0
     id: str = ""
@@ -86,7 +87,7 @@ class Live:
     def __init__(self, overload: Overload, shards: int = 1) -> None:
         self._overload = overload
         self._shards = shards
-        self._channels: dict[tuple[str, str | None, int], Channel] = {}
+        self._channels: dict[tuple[str, str | None, int, str | None], Channel] = {}
         self._group: asyncio.TaskGroup | None = None
         self.keep: Callable[[web.RequestHandler], None] = lambda _handler: None
         self.streams = Shares("live streams", LISTENERS_MAX)
@@ -115,15 +116,16 @@ class Live:
         caller: str,
         projector: Projector,
         read_top: ReadTop,
+        group: str | None = None,
     ) -> Channel:
         """Open a stream on a channel, unless (`busy`) too many tops are listened to."""
         if self._group is None:
             raise Unavailable("busy", "agent is shutting down", hint="retry shortly")
-        key = (board, window, limit)
+        key = (board, window, limit, group)
         channel = self._channels.get(key)
         if channel is None:
             self.tops.take(caller)
-            channel = self._channels[key] = Channel(board, window, limit, caller)
+            channel = self._channels[key] = Channel(*key, caller)
             channel.task = self._group.create_task(self._read(channel, projector, read_top))
         channel.listeners += 1
         return channel
@@ -138,7 +140,7 @@ class Live:
 
     def _forget(self, channel: Channel) -> None:
         """Remove a channel and release its share; the next stream makes a new one."""
-        key = (channel.board, channel.window, channel.limit)
+        key = (channel.board, channel.window, channel.limit, channel.group)
         if self._channels.get(key) is channel:
             del self._channels[key]
             self.tops.give_back(channel.caller)

@@ -74,6 +74,16 @@ CURSOR = Query(
     "The `next` or `previous` value of a page. Stays valid while ranks change.",
     least=1,
 )
+GROUP = Query(
+    "group", "string", "Read only this group, such as `country:DE`, with ranks within it.", least=1
+)
+OWN_GROUP = Query(
+    "group",
+    "string",
+    "Rank the member within its group of this grouping, such as `league`. With a value, such as"
+    " `country:DE`, members of other groups are not ranked.",
+    least=1,
+)
 PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previous window.", False)
 EXACT = Query(
     "exact",

@@ -13,6 +13,7 @@ from redis.exceptions import OutOfMemoryError
 from agent.boards.catalog import BoardWindow
 from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
+from agent.projection.groups import index_updates
 from agent.projection.parts import Parts
 from agent.projection.sliding import SlidingScan
 from agent.projection.window import Filling, Included, MaterialisedWindow
@@ -101,7 +102,7 @@ class Backfill:
         """
         window, change = self._window_of(filling), Change()
         if filling.served and not filling.refreshes:
-            change.unlink(window.key)
+            change.unlink_set(window.key)
             change.unlink(window.meta)
             filling.served, filling.in_place = False, True
         else:
@@ -160,13 +161,15 @@ class Backfill:
     async def _put(self, filling: Filling, chunk: Members) -> None:
         assert chunk.last is not None
         pairs, size = chunk.scores_and_members, 2 * FILL_MEMBERS_MAX
-        strings = chunk.counters
+        strings, groupings = chunk.counters, len(filling.placed.definition.groups or ())
         window = self._window_of(filling)
-        for start in range(0, max(len(pairs), len(strings)), size):
+        for start in range(0, max(len(pairs), len(strings), 2 * len(chunk.indexed)), size):
             part = pairs[start : start + size]
+            indexed = chunk.indexed[start // 2 : (start + size) // 2]
             if not filling.in_place or self._parts.memory.evicts:
-                await self._parts.memory.require_room(part)
+                await self._parts.memory.require_room(part * (1 + groupings))
             change = Change()
+            self.windows.index(window, filling.key, index_updates(window.placed, indexed), change)
             if part:
                 self.windows.set_scores(window, filling.key, part, change)
             names_and_values = iter(strings[start : start + size])
@@ -174,7 +177,7 @@ class Backfill:
                 if not self.windows.policy.erased.closed(name):
                     change.put(self._writer.client.keys.counter(name), value)
             await self._writer.write(change)
-            filling.filled = filling.filled or bool(part)
+            filling.filled = filling.filled or bool(part or indexed)
             filling.members += len(part) // 2
             self._counts.refilled += len(part) // 2
         self._counts.clamped += chunk.clamped
@@ -238,7 +241,8 @@ class Backfill:
         existing = await self._writer.client.existing([filling.key for filling in fillings])
         kept = []
         for filling, is_there in zip(fillings, existing, strict=True):
-            if is_there or not filling.filled:
+            only_groups = filling.placed.definition.groups and not filling.members
+            if is_there or not filling.filled or only_groups:
                 kept.append(filling)
             else:
                 await self._leave_out(filling)

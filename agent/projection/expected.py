@@ -10,8 +10,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-import msgspec
-
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
 from agent.boards.rules.base import Standing
@@ -20,31 +18,22 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.adjustment import ADJUSTMENT_KINDS, OVERLAY_SLOT, adjustment_in
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
+from agent.crdt.group import DIVISIONS_MEMBER, GROUP_KINDS
 from agent.crdt.own_counter import (
     OwnCounter,
     total_part,
 )
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
 from agent.crdt.total import NEVER_MS, Total, contribution
+from agent.projection.groups import add_changed_groups, add_stored_groups, names_after
 from agent.projection.policy import FOLLOWED, policy_of
+from agent.projection.projected import Projected
 from agent.replica.exchange import VersionVector
 from agent.store.recent import Batch
 from agent.store.snapshot import SqliteSnapshot
 
 COUNTED_CELLS = 5_000  # read at a time to count members
 TOTAL_MEMBERS_MAX = 10_000_000  # counted for display
-
-
-class Projected(msgspec.Struct, gc=False):
-    """A member as Redis should have it.
-
-    composite: its score in the sorted set; None: it is not in the set.
-    """
-
-    space: bytes
-    member: bytes
-    composite: bytes | None
-    score: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,12 +62,14 @@ class Members:
 
     counters: names and exact values alternate, for the board of counters only.
     last: the member to go on after; None at the end.
+    indexed: on a board with groupings, the members that have a score or a group.
     """
 
     scores_and_members: list[bytes]
     counters: list[bytes]
     last: bytes | None
     clamped: int = 0
+    indexed: Sequence[Projected] = ()
 
 
 def read_changes(snapshot: SqliteSnapshot, after: int, limit: int, catalog: Catalog) -> Changes:
@@ -163,7 +154,7 @@ def changes_in(
             continue
         rule, encoding = placed.board.scoring, placed.encoding
         kinds, limit = rule.kinds, encoding.score_limit
-        counters = counted[space]
+        counters, start = counted[space], len(members)
         clamped += _project_counters(placed, counters, members)
         changed = {row[1]: row for row in rows if row[2][0] in kinds and row[1] not in counters}
         adjusted = rule.register is not None and (
@@ -185,6 +176,8 @@ def changes_in(
             members.append(_projected(space, member, encoding, standing))
             if standing is not None and not -limit <= standing[0] <= limit:
                 clamped += 1
+        if placed.definition.groups:
+            add_changed_groups(rows, members, start)
     newest = {row[:3]: row for row in own}
     own = [row for row in own if newest[row[:3]] is row]
     return Changes(members, own, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped)
@@ -221,6 +214,8 @@ def read_members(
 ) -> Members:
     """The next members of a window in the order of their names, from about `cells_max` cells."""
     rule, encoding, space = placed.board.scoring, placed.encoding, placed.space
+    if placed.definition.groups:
+        return _read_grouped(snapshot, placed, after, cells_max)
     if rule.many_cells:
         return _read_totals(snapshot, placed, after, cells_max)
     members = intact_after(snapshot, space, after, cells_max)
@@ -246,6 +241,31 @@ def read_members(
             clamped += 1
         pairs += (b"%d" % composite(score, reached_ms), member)
     return Members(pairs, counters, members[-1][0] if members else None, clamped)
+
+
+def _read_grouped(
+    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, cells_max: int
+) -> Members:
+    """As `read_members`. Members without a score are indexed too, as they may get one later."""
+    rule, encoding, space = placed.board.scoring, placed.encoding, placed.space
+    if rule.many_cells:
+        members = read_projected(
+            snapshot, [(placed, names_after(snapshot, space, after, cells_max))]
+        )
+    else:
+        members = []
+        for name, slots in intact_after(snapshot, space, after, cells_max):
+            members.append(_projected(space, name, encoding, rule.standing_of(slots)))
+            members[-1].groups = {slot: value[2] for slot, value in slots if slot[0] in GROUP_KINDS}
+    hides, board = policy_of(snapshot.state).hides, placed.board.name
+    indexed = [
+        each
+        for each in members
+        if (each.composite or any((each.groups or {}).values())) and not hides(each.member, board)
+    ]
+    pairs = [part for each in indexed if each.composite for part in (each.composite, each.member)]
+    clamped = sum(abs(each.score) > encoding.score_limit for each in indexed)
+    return Members(pairs, [], members[-1].member if members else None, clamped, indexed)
 
 
 def intact_after(
@@ -328,11 +348,14 @@ def read_projected(
     snapshot: SqliteSnapshot, windows: Iterable[tuple[BoardWindow, Sequence[bytes]]]
 ) -> list[Projected]:
     """Members of windows as Redis should hold them; also those without a score."""
-    return [
-        _projected(placed.space, member, placed.encoding, standing)
-        for placed, members in windows
-        for member, standing in zip(members, read_standings(snapshot, placed, members), strict=True)
-    ]
+    projected: list[Projected] = []
+    for placed, names in windows:
+        standings = zip(names, read_standings(snapshot, placed, names), strict=True)
+        members = [_projected(placed.space, name, placed.encoding, own) for name, own in standings]
+        if placed.definition.groups:
+            add_stored_groups(snapshot, placed, members)
+        projected += members
+    return projected
 
 
 def count_scanned(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
@@ -351,6 +374,7 @@ def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
         count = snapshot.count_totals(space, NEVER_MS)
     else:
         count = snapshot.count_members(space, TOTAL_MEMBERS_MAX)
+        count -= len(snapshot.rows_of_member(space, DIVISIONS_MEMBER, 1))
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, placed)
     away = [name for name in state.bans.hidden(placed.board.name) if not state.erased.closed(name)]

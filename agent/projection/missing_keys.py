@@ -48,11 +48,13 @@ class MissingKeys:
         ]
         metas = dict(zip(setless, await self._writer.client.hashes(setless), strict=True))
         lost: list[MaterialisedWindow] = []
+        unindexed = await self._lost_indexes(windows)
         asked: list[MaterialisedWindow] = []
         for window, has_set, has_meta in zip(windows, existing[::2], existing[1::2], strict=True):
             due_lsn = self._suspects.pop(window.id, None)
             passed = due_lsn is not None and due_lsn <= self._writer.watermark.lsn
             vanished = not has_set and metas[window.meta].get(POPULATED.encode()) == b"1"
+            vanished = vanished or window.id in unindexed
             if not has_meta or vanished or (not has_set and passed and not window.shrank):
                 lost.append(window)
             elif not has_set and not window.placed.computed:
@@ -65,6 +67,18 @@ class MissingKeys:
             found_lsn, having = await self._parts.readers.read(read)
             self._suspects |= dict.fromkeys(having, found_lsn)
         return lost
+
+    async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
+        """The windows that lack a key of their group index. A sorted set implies both keys."""
+        grouped = [window for window in windows if window.placed.definition.groups]
+        keys = [key for window in grouped for key in window.keys_of(window.key)]
+        exist = await self._writer.client.existing(keys) if keys else []
+        triples = zip(grouped, exist[::3], exist[1::3], exist[2::3], strict=True)
+        return {
+            window.id
+            for window, has_set, has_index, has_members in triples
+            if has_index != has_members or has_set > has_index
+        }
 
     def _next(self) -> list[MaterialisedWindow]:
         """The suspected windows, and the next ones in turn."""

@@ -46,7 +46,7 @@ class RebuildQueue:
         filling = window.filling
         if filling is None:
             return False
-        change.unlink(filling.key)
+        change.unlink_set(filling.key)
         restarted = Filling(
             filling.placed, filling.key, filling.served, filling.in_place, window.needs_wide
         )
@@ -61,7 +61,7 @@ class RebuildQueue:
     def abandon(self, window: MaterialisedWindow, change: Change) -> None:
         """Remove a window and its new key, if it is being filled."""
         if window.filling is not None:
-            change.unlink(window.filling.key)
+            change.unlink_set(window.filling.key)
             self._fillings.remove(window.filling)
             window.filling = None
 
@@ -112,9 +112,12 @@ class RebuildQueue:
         filling = window.filling
         assert filling is not None
         # Unlinked first: a rename over a big key would free it within the script.
-        change.unlink(window.key)
+        change.unlink_set(window.key)
         if filling.filled:
-            change.move(filling.key, window.key)
+            for source, target in zip(
+                window.keys_of(filling.key), window.keys_of(window.key), strict=True
+            ):
+                change.move(source, target)
         change.unlink(window.meta)
         fields = meta_of(filling.placed, wide=filling.wide) | {TENURE: self.tenure}
         if window.outdated and filling.since is not None:
@@ -127,7 +130,7 @@ class RebuildQueue:
         filling = window.filling
         assert filling is not None
         self._fillings.remove(filling)
-        window.filling, window.wide = None, filling.wide
+        window.filling, window.wide, window.regrouping = None, filling.wide, False
         if window.placed.computed:
             window.members = filling.members
             window.included = filling.since if window.outdated else None

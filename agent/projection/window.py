@@ -10,6 +10,7 @@ from typing import TypeAlias
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.projection.sliding import SlidingScan
+from agent.ranks.group_index import index_keys
 from agent.ranks.keys import Keys
 from agent.ranks.scripts import Change
 
@@ -108,6 +109,7 @@ class MaterialisedWindow:
     shrank: whether members were removed since the set was last found missing.
     wide: the served set uses the headroom of the score encoding. needs_wide: new sets must.
     reached_limit: a score at the limit was written since the last check for clamping began.
+    regrouping: its groupings changed, so the served set has no group index until it is refilled.
 
     Of a computed window:
     outdated: whether it must be computed again.
@@ -124,6 +126,7 @@ class MaterialisedWindow:
     wide: bool = False
     needs_wide: bool = False
     reached_limit: bool = False
+    regrouping: bool = False
     outdated: bool = False
     included: Included | None = None
     begun_s: float = -inf
@@ -144,6 +147,10 @@ class MaterialisedWindow:
         """The hash that says how to decode the set."""
         return self.keys.meta(*self.id)
 
+    def keys_of(self, set_key: str) -> tuple[str, ...]:
+        """One of its sorted sets, with the keys of that set's group index if it has one."""
+        return (set_key, *index_keys(set_key)) if self.placed.definition.groups else (set_key,)
+
     @property
     def served(self) -> bool:
         """Whether ranks can be read: from the complete set, or from an older one."""
@@ -163,8 +170,8 @@ class MaterialisedWindow:
         """Add the steps that set the expiry of its keys."""
         ttl_ms = self.ttl_ms(clock)
         if ttl_ms is not None:
-            change.expire(self.key, ttl_ms)
-            change.expire(self.meta, ttl_ms)
+            for key in (*self.keys_of(self.key), self.meta):
+                change.expire(key, ttl_ms)
         elif self.placed.expires_ms is not None:  # the clock was not manual before
-            change.persist(self.key)
-            change.persist(self.meta)
+            for key in (*self.keys_of(self.key), self.meta):
+                change.persist(key)

@@ -7,7 +7,7 @@ complete at once. All others are filled by a backfill.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 
@@ -17,14 +17,23 @@ from agent.crdt.cell import Row
 from agent.crdt.space import decode_space
 from agent.limits import CLOCK_OFF_MS
 from agent.projection.column_ranges import ColumnRanges
-from agent.projection.expected import Projected
+from agent.projection.groups import index_updates
 from agent.projection.memory import Memory
 from agent.projection.policy import Policy
+from agent.projection.projected import Projected
 from agent.projection.rebuild_queue import RebuildQueue
 from agent.projection.schedule import AHEAD_MS, Schedule, next_look_ms, open_windows
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Included, MaterialisedWindow, WindowId
 from agent.projection.window_index import window_index
+from agent.ranks.group_index import (
+    GROUPS,
+    INDEX_SUFFIXES,
+    IndexUpdate,
+    index_keys,
+    layout_of,
+    removal,
+)
 from agent.ranks.keys import (
     AS_OF,
     NO_TENURE,
@@ -155,7 +164,7 @@ class MaterialisedWindows:
         """Remove a window, and add the steps that delete its keys."""
         name, window_id = window.id
         self.rebuild_queue.abandon(window, change)
-        change.unlink(window.key)
+        change.unlink_set(window.key)
         change.unlink(window.meta)
         del self._boards[name][window_id]
         if not self._boards[name]:
@@ -213,6 +222,8 @@ class MaterialisedWindows:
         if not window.placed.computed:
             if not ours:
                 self.rebuild_queue.begin(window, served=True)
+            if meta.get(GROUPS, "") != layout_of(window.placed.definition):
+                self._regroup(window, change)
             return
         as_of = as_of_in(meta[AS_OF]) if AS_OF in meta else None
         if not ours and as_of is None:
@@ -239,7 +250,7 @@ class MaterialisedWindows:
         if window.stored or window.placed.board.name == COUNTERS:
             self.rebuild_queue.begin(window, served=False)
             return
-        change.unlink(window.key)
+        change.unlink_set(window.key)
         change.fields(window.meta, meta_of(window.placed) | {TENURE: self.rebuild_queue.tenure})
         window.expire(change, self.clock)
 
@@ -259,6 +270,18 @@ class MaterialisedWindows:
             change.fields(window.meta, {TENURE: NO_TENURE})
             self.rebuild_queue.begin(window, served=True)
         return True
+
+    def _regroup(self, window: MaterialisedWindow, change: Change) -> None:
+        """Rebuild the group index after the groupings changed; other ranks are still served."""
+        for key in index_keys(window.key):
+            change.unlink(key)
+        layout = layout_of(window.placed.definition)
+        is_filling = self.rebuild_queue.restart(window, change)
+        window.regrouping = is_filling or (window.stored and bool(layout))
+        if window.served:
+            change.fields(window.meta, {GROUPS: "" if window.regrouping else layout})
+        if window.regrouping:
+            self.refill(window, change, serve=True)
 
     def widen(self, window: MaterialisedWindow) -> None:
         """Schedule a refill of a window that needs its headroom; `update_due` begins it."""
@@ -297,11 +320,13 @@ class MaterialisedWindows:
             and window.placed.encoding.b == placed.encoding.b
             and fits(meta_of(window.placed), placed)
         ):
-            expired_ms = window.placed.expires_ms
+            expired_ms, layout = window.placed.expires_ms, layout_of(window.placed.definition)
             window.placed = placed
             window.stored = window.stored or stored
             if window.filling is not None:
                 window.filling.placed = placed
+            if layout != layout_of(placed.definition):
+                self._regroup(window, change)
             if placed.expires_ms != expired_ms:
                 window.expire(change, self.clock)
             if window.placed.computed:
@@ -399,13 +424,13 @@ class MaterialisedWindows:
         """Add the steps that write these members; returns how many of them have a window."""
         sets: dict[str, tuple[MaterialisedWindow, list[bytes]]] = {}
         count, hides = 0, self.policy.hides
-        for space, rows in groupby(members, attrgetter("space")):
+        for space, run in groupby(members, attrgetter("space")):
             window = self._at(space, change)
             if window is None:
                 continue
             name, keys = window.placed.board.name, self._sets_of(window)
             pairs: list[bytes] = []
-            for row in rows:
+            for row in self._indexed(window, keys, run, change):
                 if row.composite is None or hides(row.member, name):
                     window.shrank = True
                     for key in keys:
@@ -424,6 +449,32 @@ class MaterialisedWindows:
             if pairs:
                 self.set_scores(window, key, pairs, change)
         return count
+
+    def _indexed(
+        self, window: MaterialisedWindow, keys: list[str], rows: Iterable[Projected], change: Change
+    ) -> Iterable[Projected]:
+        """Write members to the group indexes of a window's sets; returns those with new scores."""
+        if not window.placed.definition.groups:
+            return rows
+        rows, hides, name = [*rows], self.policy.hides, window.placed.board.name
+        updates = [
+            removal(update[0]) if hides(update[0], name) else update
+            for update in index_updates(window.placed, rows)
+        ]
+        for key in keys:
+            self.index(window, key, updates, change)
+        return [row for row in rows if not row.keeps_score]
+
+    def index(
+        self, window: MaterialisedWindow, key: str, updates: Sequence[IndexUpdate], change: Change
+    ) -> None:
+        """Add the steps that update the group index of a set. They must precede `set_scores`."""
+        if not updates or (window.regrouping and key == window.key):
+            return
+        change.index(key, updates)
+        if (ttl_ms := window.ttl_ms(self.clock)) is not None:
+            for index_key in index_keys(key):
+                change.expire(index_key, ttl_ms)
 
     def set_scores(
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
@@ -462,7 +513,8 @@ class MaterialisedWindows:
         change.unlink(window.meta)
         change.fields(window.meta, fields)
         if window.ttl_ms(self.clock) is None:
-            change.persist(window.key)
+            for key in window.keys_of(window.key):
+                change.persist(key)
         window.expire(change, self.clock)
 
     def _sets_of(self, window: MaterialisedWindow) -> list[str]:
@@ -477,9 +529,10 @@ class MaterialisedWindows:
     def remove_member(self, window: MaterialisedWindow, member: bytes, change: Change) -> None:
         """Add the steps that remove a member from a window."""
         window.shrank = True
-        change.remove(window.key, member)
-        if window.filling is not None:
-            change.remove(window.filling.key, member)
+        for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
+            change.remove(key, member)
+            if window.placed.definition.groups:
+                change.index(key, [removal(member)])
 
     def is_leftover(self, key: bytes) -> bool:
         """Whether a key belongs to a window or board that no longer exists."""
@@ -489,12 +542,13 @@ class MaterialisedWindows:
         return key.startswith(b"lb:") and not self._owns_key(key)
 
     def _owns_key(self, key: bytes) -> bool:
-        for id_ in self._keys.windows_in(key):
+        stems = {key.removesuffix(suffix.encode()) for suffix in INDEX_SUFFIXES} | {key}
+        for id_ in (id_ for stem in stems for id_ in self._keys.windows_in(stem)):
             window = self.find(id_)
             if window is not None:
-                keys = {window.key, window.meta}
+                keys = {*window.keys_of(window.key), window.meta}
                 if window.filling is not None:
-                    keys.add(window.filling.key)
+                    keys.update(window.keys_of(window.filling.key))
                 if key in {name.encode() for name in keys}:
                     return True
         return False

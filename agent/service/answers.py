@@ -42,6 +42,7 @@ class RankedEntry(msgspec.Struct):
     `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
     abbreviates the score for display (12K). `clamped` is present if the score is at the limit of
     what Redis can store and the true score, which may lie beyond it, is unavailable.
+    `band` is present if the board, or the grouping that was read, has bands.
     """
 
     rank: int
@@ -51,6 +52,7 @@ class RankedEntry(msgspec.Struct):
     data: Any = None
     rounded: str | UnsetType = UNSET
     clamped: bool | UnsetType = UNSET
+    band: str | UnsetType | None = UNSET
 
 
 class PageAnswer(WindowAnswer):
@@ -59,6 +61,8 @@ class PageAnswer(WindowAnswer):
     `window` is the window ID, `total` its member count, and `offset` the number of members before
     this page. Pass `next` or `previous` as `cursor` to fetch the adjacent page, even while ranks
     change. They are null at the ends of the list.
+
+    On the page of a `group`, ranks, `total` and `offset` refer to that group.
     """
 
     offset: int
@@ -66,6 +70,7 @@ class PageAnswer(WindowAnswer):
     entries: list[RankedEntry]
     next: str | None
     previous: str | None
+    group: str | UnsetType = UNSET
 
 
 def time_text(ms: int | None) -> str | None:
@@ -94,12 +99,13 @@ class EntryProblem(msgspec.Struct, omit_defaults=True):
 
 
 class PreviousRank(msgspec.Struct):
-    """A member's rank in the previous window."""
+    """A member's rank in the previous window, within its `group` there if one was requested."""
 
     window: str
     rank: int
     score: Score
     total: int
+    group: str | UnsetType = UNSET
 
 
 def entry_problems(errors: Iterable[EntryError]) -> list[EntryProblem]:

@@ -1,0 +1,65 @@
+"""The groups of members on their way from the store to a window's group index."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Literal
+
+from agent.boards.catalog import BoardWindow
+from agent.crdt.cell import Row
+from agent.crdt.group import GROUP_KINDS
+from agent.projection.projected import Projected
+from agent.ranks.group_index import NO_SCORE, IndexUpdate, group_name, sort_key
+from agent.store.lookup import above
+from agent.store.snapshot import SqliteSnapshot
+
+
+def add_changed_groups(rows: Iterable[Row], members: list[Projected], start: int) -> None:
+    """Add the group cells among one window's changed rows to its members, `members[start:]`."""
+    by_name: dict[bytes, Projected] = {}
+    for space, name, slot, _, _, group, _, _ in rows:
+        if slot[0] not in GROUP_KINDS:
+            continue
+        by_name = by_name or {each.member: each for each in members[start:]}
+        member = by_name.get(name)
+        if member is None:
+            member = by_name[name] = Projected(space, name, None, 0, keeps_score=True)
+            members.append(member)
+        if member.groups is None:
+            member.groups = {}
+        member.groups[slot] = group
+
+
+def add_stored_groups(
+    snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[Projected]
+) -> None:
+    """Set all groups of these members of a window."""
+    space, slots = placed.space, [grouping.slot for grouping in placed.definition.groups or ()]
+    values = snapshot.values_of((space, each.member, slot) for each in members for slot in slots)
+    for each in members:
+        stored = {slot: values.get((space, each.member, slot)) for slot in slots}
+        each.groups = {slot: value[2] if value else b"" for slot, value in stored.items()}
+
+
+def names_after(snapshot: SqliteSnapshot, space: bytes, after: bytes, limit: int) -> list[bytes]:
+    """The members of the next `limit` cells, without reading the rest of the last one's cells."""
+    cells = snapshot.stored_after(space, (after, above(b"")), None, limit)
+    return [*dict.fromkeys(cell.row.member for cell in cells)]
+
+
+def index_updates(placed: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:
+    """The updates of a window's group index for these members; the last of each member wins."""
+    groupings = [(each.name, each.slot) for each in placed.definition.groups or ()]
+
+    def names(groups: Mapping[bytes, bytes]) -> list[bytes | Literal[False]]:
+        return [slot in groups and group_name(name, groups[slot]) for name, slot in groupings]
+
+    updates: dict[bytes, IndexUpdate] = {}
+    for each in members:
+        key = NO_SCORE if each.composite is None else sort_key(int(each.composite))
+        updates[each.member] = (
+            each.member,
+            False if each.keeps_score else key,
+            False if each.groups is None else names(each.groups),
+        )
+    return [*updates.values()]
