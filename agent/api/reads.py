@@ -23,6 +23,7 @@ async def cached_page(call: Call) -> web.Response:
         not query["offset"]
         and query["limit"] <= PAGE_ENTRIES_MAX
         and query["cursor"] is None
+        and query["group"] is None
         and query["after"] is None
         and answer_media(request) is JSON
         and "no-cache" not in request.headers.get("Cache-Control", "")

@@ -3,11 +3,12 @@
 -- KEYS[1..g]  guards: hashes that must hold what the caller expects
 -- then        s pairs of a sorted set and its meta, of which either changes
 -- ARGV        g, s, then for each guard its six fields in order; '' for an absent one
--- then steps  command, number of its keys (1 or 2), number of its arguments, the arguments;
+-- then steps  command, number of its keys (1 to 3), number of its arguments, the arguments;
 --             their keys are the KEYS that follow, in order
 -- The step `ZADD set` has one argument: all scores and members, packed, which is cheaper to send.
 -- The step `DROP set key` with the argument `member` unlinks the key if the member is not in the set.
 -- The step `RENAME source target` does nothing without a source, whose last member may be removed.
+-- The step `GROUPS set index members` has one argument: packed updates for group_index.lua.
 -- Returns 1, or 0 where a guard does not hold.
 local guards = tonumber(ARGV[1])
 local at = 3
@@ -39,6 +40,9 @@ while at <= last do
       redis.call('UNLINK', KEYS[key + 1])
     end
     key = key + 2
+  elseif command == 'GROUPS' then
+    update_groups(KEYS[key], KEYS[key + 1], KEYS[key + 2], cmsgpack.unpack(ARGV[first]))
+    key = key + 3
   elseif keys == '2' then
     if redis.call('EXISTS', KEYS[key]) == 1 then
       redis.call(command, KEYS[key], KEYS[key + 1])

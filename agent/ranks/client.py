@@ -33,7 +33,7 @@ ACL_RULES = (
     "~lb:* ~ct:* ~tr:* -@all +eval +evalsha +get +mget +set +hgetall +hmget +hset +exists +unlink"
     " +rename +scan +pexpire +persist +pttl +zadd +zrem +zcard +zcount +zscore +zmscore +zrange"
     " +zrevrange +zrank +zrevrank +zrandmember +zscan +select +readonly +cluster|slots +ping +role"
-    " +time +info +client|setname +hdel +hscan"
+    " +time +info +client|setname +hdel +hscan +zlexcount"
 )
 
 

@@ -1,6 +1,6 @@
 -- Reads one window from one or more shards atomically, with each shard's watermark and meta.
 --
--- KEYS     watermark, sorted set and meta of each shard
+-- KEYS     watermark, sorted set and meta of each shard; for group steps, then each one's index keys
 -- ARGV[1]  msgpack: {shard numbers, the window's declared b, steps}; see Step in sorted_sets.py
 -- Returns  msgpack: {{packed watermark, packed meta, size} per shard, {parts} per step}
 --
@@ -17,6 +17,7 @@ for i, shard in ipairs(shards) do
   local set = {shard = shard, key = KEYS[3 * i - 1], b = tonumber(meta[1]), size = 0}
   if watermark[1] and set.b then
     set.size = call('ZCARD', set.key)
+    set.meta, set.index, set.states = KEYS[3 * i], KEYS[3 * #shards + 2 * i - 1], KEYS[3 * #shards + 2 * i]
     sets[#sets + 1], by_shard[shard] = set, set
     low, ties = meta[5] == 'low', meta[2]
   end
@@ -112,7 +113,9 @@ end
 local results = {}
 for i, step in ipairs(steps) do
   local kind, home, subject, parts = step[1], by_shard[step[2]], step[3], {}
-  if kind == 'range' then
+  if KEYS[3 * #shards + 1] then
+    parts = group_step(step, sets, home, low, shared)
+  elseif kind == 'range' then
     for k, set in ipairs(sets) do
       parts[k] = slice(set, step[4], step[4] + step[5] - 1)
     end

@@ -54,6 +54,7 @@ class View(NamedTuple):
         known of a region. A computed window may lag: then its `as_of` says so, and not its `lsn`.
     member: the one that was asked for, among its neighbours; None where it is not on the board.
     exact: whether the ranks are; else they are estimates.
+    group: the group that ranks and `total` refer to, if not the whole window.
     """
 
     entries: tuple[Ranked, ...]
@@ -63,6 +64,7 @@ class View(NamedTuple):
     first: int = 0
     member: Ranked | None = None
     exact: bool = True
+    group: str | None = None
 
 
 class Cursor(NamedTuple):

@@ -12,6 +12,7 @@ import msgpack
 from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
+from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys
 from agent.ranks.keys import META_SUFFIX, Guard
 
 Argument: TypeAlias = str | bytes | int
@@ -28,8 +29,8 @@ STEPS_MAX = 1_000
 class Script:
     """A Lua script of this package. It is sent by its digest, and in full if Redis lacks it."""
 
-    def __init__(self, file_name: str) -> None:
-        self.text = (Path(__file__).parent / file_name).read_text()
+    def __init__(self, *file_names: str) -> None:
+        self.text = "".join((Path(__file__).parent / name).read_text() for name in file_names)
         self.digest = hashlib.sha1(self.text.encode(), usedforsecurity=False).hexdigest()
 
     async def call(
@@ -50,8 +51,8 @@ class Script:
             return await client.pipeline([("EVAL", self.text, *tail) for tail in tails])
 
 
-APPLY = Script("apply.lua")
-RANKS = Script("ranks.lua")
+APPLY = Script("group_index.lua", "apply.lua")
+RANKS = Script("group_ranks.lua", "ranks.lua")
 
 
 class Change:
@@ -80,6 +81,17 @@ class Change:
         for start in range(0, len(scores_and_members), STEP_ARGUMENTS_MAX):
             part = scores_and_members[start : start + STEP_ARGUMENTS_MAX]
             self._step("ZADD", (key,), pack(part))
+
+    def index(self, key: str, updates: Sequence[IndexUpdate]) -> None:
+        """Update distinct members in the group index of a sorted set."""
+        for start in range(0, len(updates), UPDATES_MAX):
+            part = updates[start : start + UPDATES_MAX]
+            self._step("GROUPS", (key, *index_keys(key)), pack(part))
+
+    def unlink_set(self, key: str) -> None:
+        """Delete a sorted set and its group index."""
+        for each in (key, *index_keys(key)):
+            self.unlink(each)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a string."""

@@ -20,6 +20,7 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient, is_cross_slot
+from agent.ranks.group_index import index_keys
 from agent.ranks.keys import Keys, Watermark, least_as_of, watermark_in
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
@@ -323,6 +324,8 @@ class SortedSets:
 def _call(placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]) -> ScriptCall:
     numbers = tuple(shards)
     keys = _keys_of(placed.board.name, placed.window.id, numbers)
+    if steps and steps[0].kind.startswith("group_"):  # see group_ranks.py
+        keys = [*keys, *(key for name in keys[1::3] for key in index_keys(name))]
     return keys, [pack((numbers, placed.encoding.b, steps))]
 
 

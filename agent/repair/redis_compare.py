@@ -44,6 +44,7 @@ from agent.ranks.keys import (
     texts,
     watermark_in,
 )
+from agent.repair.group_compare import STRAYS_PAGE, count_strays, expected_groups, indexed_groups
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -69,10 +70,11 @@ class Reason(StrEnum):
 
 
 class RankEntry(NamedTuple):
-    """A member on one side: its composite score, and its counter; None: missing."""
+    """A member on one side: its composite score, counter and groups; None: missing."""
 
     composite: int | None
     text: str | None
+    groups: str | None = None
 
     def words(self, encoding: ScoreEncoding) -> str:
         """What this side has, for an operator."""
@@ -83,6 +85,8 @@ class RankEntry(NamedTuple):
             parts.append(f"score {score}{stored}")
         if self.text is not None:
             parts.append(f"counter {self.text[:40]}")
+        if self.groups is not None:
+            parts.append(self.groups)
         return ", ".join(parts) or "nothing"
 
 
@@ -112,6 +116,7 @@ class Comparison:
     unsettled: members that changed at every look, or whose change never reached Redis (`behind`).
     reason, skipped: why nothing was compared, as a code and in words; empty if it was.
     sizes: members in SQLite and in Redis, where these numbers differ.
+    needs_refill: the group index differs, which rewriting single members does not repair.
     """
 
     members: int = 0
@@ -122,6 +127,7 @@ class Comparison:
     skipped: str = ""
     reason: Reason = Reason.NONE
     sizes: tuple[int, int] | None = None
+    needs_refill: bool = False
 
 
 class WindowComparer:
@@ -171,6 +177,10 @@ class WindowComparer:
             cursor, members = await self._scan_redis(max(cursor, 0))
             await self._compare(members, result, unknown_only=True)
             await asyncio.sleep(self._rest_s)
+        start = 0
+        while await self._check_strays(start, result) > start + STRAYS_PAGE:
+            start += STRAYS_PAGE
+            await asyncio.sleep(self._rest_s)
         return await self._end(result)
 
     async def compare_sample(self, random: Random) -> Comparison:
@@ -188,6 +198,7 @@ class WindowComparer:
         in_sqlite, _ = await self._members_after(random.choice([b"", *in_redis]), SAMPLE // 2)
         members = [*dict.fromkeys([*best, *in_redis, *in_sqlite[: SAMPLE // 2]])]
         await self._compare(members, result)
+        await self._check_strays(random.getrandbits(32), result)
         result.members = len(members)
         result = await self._end(result)
         sizes = None if result.reason else await self._sizes()
@@ -196,6 +207,16 @@ class WindowComparer:
         result = await self.compare_all()
         result.sizes = sizes
         return result
+
+    async def _check_strays(self, start: int, result: Comparison) -> int:
+        """Report the stray elements of one page of the group index; returns the index's size."""
+        if not self._placed.definition.groups:
+            return 0
+        strays, size = await count_strays(self._client, self._key, start)
+        if strays:
+            stray = RankEntry(None, None, f"{strays} stray elements")
+            self._report(b"(group index)", (MISSING, stray), result)
+        return size
 
     async def differ(self, members: Sequence[bytes]) -> bool:
         """Whether any of these members differs."""
@@ -273,6 +294,7 @@ class WindowComparer:
 
     def _report(self, member: bytes, pair: tuple[RankEntry, RankEntry], result: Comparison) -> None:
         result.count += 1
+        result.needs_refill |= pair[0].groups != pair[1].groups
         if len(result.differences) < DIFFERENCES_MAX:
             words = [entry.words(self._placed.encoding) for entry in pair]
             result.differences.append(Difference(member, *words))
@@ -286,6 +308,7 @@ class WindowComparer:
             lambda snapshot: read_members(snapshot, placed, after, page)
         )
         names = (*scanned.scores_and_members[1::2], *scanned.counters[::2])
+        names += tuple(each.member for each in scanned.indexed)
         return [*dict.fromkeys(names)], scanned.last
 
     async def _read_sqlite(self, members: Collection[bytes]) -> tuple[dict[bytes, RankEntry], int]:
@@ -326,12 +349,16 @@ class WindowComparer:
         strings: Sequence[bytes | None] = [None] * len(members)
         if self._board == COUNTERS:
             strings = await self._client.command("MGET", *map(self._client.keys.counter, members))
+        indexed: Sequence[str | None] = [None] * len(members)
+        if self._placed.definition.groups:
+            indexed = await indexed_groups(self._client, self._key, members)
         return {
             name: RankEntry(
                 None if score is None else declared.recode(int(float(score)), stored),
                 None if text is None else text.decode(errors="replace"),
+                groups,
             )
-            for name, score, text in zip(members, scores, strings, strict=True)
+            for name, score, text, groups in zip(members, scores, strings, indexed, strict=True)
         }
 
     async def _watermark(self) -> Watermark | None:
@@ -377,6 +404,8 @@ def _expected(
             entries[row.member] = RankEntry(
                 composite, str(row.score) if board == COUNTERS else None
             )
+        if (groups := expected_groups(placed, row)) and not hides(row.member, board):
+            entries[row.member] = entries[row.member]._replace(groups=groups)
     return entries
 
 
@@ -406,7 +435,7 @@ async def compare_keys(
     ]
     if not window.placed.computed and AS_OF in meta:
         wrong.append(f"unexpected meta field {AS_OF}")
-    for key in (window.key, window.meta):
+    for key in (*window.keys_of(window.key), window.meta):
         left_ms = int(await client.command("PTTL", key))
         ttl_ms = window.ttl_ms(windows.clock)
         if left_ms == NO_KEY:

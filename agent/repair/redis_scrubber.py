@@ -266,7 +266,7 @@ class RedisScrubber:
         self.counts.differences += result.count
         for each in result.differences[:LOGGED_MAX]:
             self._log(id_, each)
-        if result.count > min(REWRITTEN_MAX, len(result.differences)):
+        if result.needs_refill or result.count > min(REWRITTEN_MAX, len(result.differences)):
             self._projector.rebuild_requests.add_window(id_)
             self.counts.refilled += 1
             return

@@ -45,7 +45,8 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     """One read in a batch.
 
     With `member`, returns its rank, optionally with neighbors and its rank in the previous window.
-    Otherwise returns the top `limit` members. `window` is a window name or ID.
+    Otherwise returns the top `limit` members. `window` is a window name or ID. `group`
+    restricts a rank or a page to a group, as in the single reads.
     """
 
     board: str
@@ -54,6 +55,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     neighbors: Annotated[Whole, msgspec.Meta(ge=0, le=NEIGHBORS_MAX)] = 0
     previous: bool = False
     limit: Annotated[Whole, msgspec.Meta(ge=1, le=TOP_MAX)] = 10
+    group: str | None = None
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -77,7 +79,12 @@ async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
     reads = request.batch.reads
     groups: dict[object, list[int]] = {}  # members and nothing more are read together, by window
     for at, read in enumerate(reads):
-        alone = read.member is not None and not read.neighbors and not read.previous
+        alone = (
+            read.member is not None
+            and not read.neighbors
+            and not read.previous
+            and read.group is None
+        )
         groups.setdefault((read.board, read.window) if alone else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.limit if read.member is None else 2 * read.neighbors + 1 for read in reads)
@@ -98,10 +105,15 @@ async def _one(context: Context, reads: Sequence[Read], after: str | None) -> li
     try:
         placed = await _window(context, read, after)
         if read.member is None:
-            return [await page_answer(context.services, placed, read.limit)]
+            return [await page_answer(context.services, placed, read.limit, read.group)]
         name_bytes(read.member)
         answer = await member_answer(
-            context.services, placed, read.member, read.neighbors, previous=read.previous
+            context.services,
+            placed,
+            read.member,
+            read.neighbors,
+            previous=read.previous,
+            group=read.group,
         )
         return [answer]
     except Refused as error:

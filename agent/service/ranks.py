@@ -28,6 +28,7 @@ from agent.region.region import is_gone
 from agent.region.waiting import shown_after
 from agent.service.answers import PageAnswer, PreviousRank, RankedEntry, WindowAnswer, about
 from agent.service.dispatch import Context, RankRead, action
+from agent.service.groups import add_bands, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
 from agent.service.services import Services
 
@@ -44,6 +45,9 @@ class MemberAnswer(WindowAnswer):
     `exact` is false if the rank or the underlying scores are estimates. On boards that count actors
     or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
     entries, and makes `exact` false.
+
+    With `group`, ranks and `total` refer to that group; pass it to a page read. `band` is as in a
+    page's entries.
     """
 
     member: str
@@ -59,6 +63,8 @@ class MemberAnswer(WindowAnswer):
     rounded: str | UnsetType = UNSET
     previous: PreviousRank | UnsetType | None = UNSET
     clamped: bool | UnsetType = UNSET
+    band: str | UnsetType | None = UNSET
+    group: str | UnsetType = UNSET
 
 
 class ShowPage(RankRead):
@@ -67,6 +73,7 @@ class ShowPage(RankRead):
     offset: int = 0
     limit: int = PAGE_DEFAULT
     cursor: str | None = None
+    group: str | None = None
 
 
 @action("read", load=Reads.RANKS)
@@ -74,15 +81,16 @@ async def show_page(context: Context, request: ShowPage) -> PageAnswer:
     """List a window's members in rank order."""
     services = context.services
     placed = services.window(request.board, request.window)
+    ranks = ranks_within(services, placed, request.group, is_page=True)
     async with services.room_for(request.limit):
         services.overload.check(Reads.RANKS)  # again, because a large page may have waited
         if request.cursor is None:
-            view = await services.ranks.page(placed, request.offset, request.limit)
+            view = await ranks.page(placed, request.offset, request.limit)
         elif request.offset:
             raise Malformed("offset: cannot be combined with `cursor`")
         else:
             cursor = parse_cursor(request.cursor, placed)
-            view = await services.ranks.page_from(placed, cursor, request.limit)
+            view = await ranks.page_from(placed, cursor, request.limit)
         return await _page(services, placed, view)
 
 
@@ -119,13 +127,17 @@ async def find_window(context: Context, request: RankRead) -> WindowAnswer:
     return WindowAnswer(**about(placed, services.freshness.of(services.queue.state)))
 
 
-async def page_answer(services: Services, placed: BoardWindow, limit: int) -> PageAnswer:
-    """Read the top of a window."""
-    return await _page(services, placed, await services.ranks.page(placed, 0, limit))
+async def page_answer(
+    services: Services, placed: BoardWindow, limit: int, group: str | None = None
+) -> PageAnswer:
+    """Read the top of a window, or of one of its groups."""
+    ranks = ranks_within(services, placed, group, is_page=True)
+    return await _page(services, placed, await ranks.page(placed, 0, limit))
 
 
 async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnswer:
     entries = await completed(services, placed, view.entries)
+    add_bands(placed, view, entries)
     fresh = services.freshness.shown(view.as_of)
     following = preceding = None
     if view.entries and view.first + len(view.entries) < view.total:
@@ -139,6 +151,7 @@ async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnsw
         entries=entries,
         next=following,
         previous=preceding,
+        group=view.group or UNSET,
     )
 
 
@@ -155,6 +168,7 @@ class ShowMember(RankRead):
     previous: bool = False
     exact: bool | None = None
     details: bool = True
+    group: str | None = None
 
     def check_before_waiting(self) -> None:
         """Reject an invalid name."""
@@ -176,6 +190,7 @@ async def show_member(context: Context, request: ShowMember) -> MemberAnswer:
         previous=request.previous,
         exact=exact,
         details=request.details,
+        group=request.group,
     )
 
 
@@ -188,23 +203,25 @@ async def member_answer(
     previous: bool,
     exact: bool = True,
     details: bool = True,
+    group: str | None = None,
 ) -> MemberAnswer:
     """A member's rank, if wanted with that in the window before; or NotRanked."""
-    ranks = services.ranks
+    ranks = ranks_within(services, placed, group)
     if exact or neighbors:
         view = await ranks.member(placed, member, neighbors)
     else:
         view = await ranks.about(placed, member)
-    before = await _previous(services, placed, member) if previous else UNSET
+    before = await _previous(services, placed, member, group) if previous else UNSET
     if view.member is None:
-        error = _not_ranked(services, placed, member, view.total)
+        error = _not_ranked(services, placed, member, view.total, group)
         error.previous = before
         raise error
     around = await completed(services, placed, view.entries, details=details)
+    add_bands(placed, view, around)
     own = around.pop(view.entries.index(view.member))
     answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact
-    answer.previous = before
+    answer.previous, answer.group = before, view.group or UNSET
     return answer
 
 
@@ -220,8 +237,9 @@ async def member_answers(
         if view.member is None:
             answers.append(_not_ranked(services, placed, member, view.total))
         else:
-            fresh = services.freshness.shown(view.as_of)
-            answers.append(_answer(placed, next(shown), view.total, [], fresh))
+            fresh, own = services.freshness.shown(view.as_of), next(shown)
+            add_bands(placed, view, [own])
+            answers.append(_answer(placed, own, view.total, [], fresh))
     return answers
 
 
@@ -244,10 +262,13 @@ def _answer(
         neighbors=others,
         rounded=own.rounded,
         clamped=own.clamped,
+        band=own.band,
     )
 
 
-async def _previous(services: Services, placed: BoardWindow, member: str) -> PreviousRank | None:
+async def _previous(
+    services: Services, placed: BoardWindow, member: str, group: str | None
+) -> PreviousRank | None:
     """A member's rank in the previous window; None if it has none there."""
     before = placed.counted.series.before(placed.window) if placed.ends else None
     if before is None:
@@ -255,11 +276,13 @@ async def _previous(services: Services, placed: BoardWindow, member: str) -> Pre
     earlier = placed.board.place(before)
     if is_gone(services.queue.state, earlier, services.board_now_ms()):
         return None
-    view = await services.ranks.member(earlier, member, 0)
+    view = await ranks_within(services, earlier, group and group.partition(":")[0]).member(
+        earlier, member, 0
+    )
     if view.member is None:
         return None
     score = placed.definition.score_format.show(view.member.score)
-    return PreviousRank(before.id, view.member.rank, score, view.total)
+    return PreviousRank(before.id, view.member.rank, score, view.total, view.group or UNSET)
 
 
 async def ranks_of(
@@ -283,13 +306,22 @@ async def ranks_of(
         return {}
 
 
-def _not_ranked(services: Services, placed: BoardWindow, member: str, total: int) -> NotRanked:
+def _not_ranked(
+    services: Services, placed: BoardWindow, member: str, total: int, group: str | None = None
+) -> NotRanked:
     board, window = placed.board.name, placed.window
     error = NotRanked(
         f"member: {member[:80]!r} is not in window {window.id!r} of board {board!r}, which has"
         f" {total} member{'' if total == 1 else 's'}",
         total,
     )
+    if group is not None:
+        where = (
+            f"is not in group {group!r}" if ":" in group else f"has no rank in a {group!r} group"
+        )
+        error = NotRanked(
+            f"member: {member[:80]!r} {where} in window {window.id!r} of board {board!r}", total
+        )
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
     if services.queue.state.bans.hides(member.encode(), board):
         error.hint = "the member is banned; its score reappears when the ban is lifted"

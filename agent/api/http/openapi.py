@@ -25,6 +25,7 @@ _PATH_PART = re.compile(r"\{(\w+)\}")
 _PATH_PARTS = {  # what each is, and its most characters
     "shard": ("Shard number.", 2),
     "board": ("Board name.", 64),
+    "grouping": ("Name of one of the board's groupings.", 32),
     "member": ("Member name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
     "actor": ("Actor name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
     "key": ("Result key, as percent-encoded UTF-8 (%2F for a slash).", KEY_BYTES_MAX),

@@ -134,6 +134,8 @@ async def use_scores(call):
     assert (await call("find_window", **after)).window == "all"
     assert (await call("show_member", **after, member=NEAR)).rank == 2
     assert (await call("show_score_rank", **after, score="1")).rank == 3
+    await define(call, "clans", {"rule": "sum", "groups": [{"name": "clan"}]})
+    assert (await call("list_groups", board="clans", grouping="clan")).groups == []
     assert (await call("list_outliers", **after)).rule.members == 2
     assert (await call("explain", **after, member=FAR)).score == 9
     batch = {"reads": [CUP | {"member": FAR}]}
