@@ -19,6 +19,7 @@ COMMANDS = {
     "Read": {
         "top": ("scores.top", "Show a board's top-ranked members."),
         "rank": ("scores.rank", "Show a member's rank and neighbors."),
+        "among": ("scores.among", "Rank some members relative to each other."),
         "explain": ("explain.explain", "Explain a member's score and rank."),
         "final": ("finals.final", "Show, export and verify final standings."),
     },

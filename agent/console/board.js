@@ -1,6 +1,7 @@
 // One board: a window's top as it changes, a page around a player, finals, and the definition.
 import { Problem, call, get, pathOf, useChange, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
+import { Friends } from "./friends.js";
 import { html, useEffect, useState } from "./html.js";
 import { CsvDownload, Pager, save } from "./paging.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
@@ -53,6 +54,8 @@ export function Board({ name, options, caller }) {
     <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member}
       definition=${board.definition} />
     ${member && html`<button class="quiet" onClick=${() => setMember("")}>← top ranks</button>`}
+    <${Card} title="Compare friends">
+      <${Friends} key=${chosen} board=${name} window=${chosen} Table=${Ranks} /><//>
     ${caller.scopes.includes("admin") && html`
       <${Card} title="Change or reset this board">
         <${DefinitionForm} key=${tag} board=${board} tag=${tag} changed=${reload} /><//>

@@ -1,16 +1,16 @@
-"""Bulk reads: several ranks, tops or members of any boards in one request."""
+"""Bulk reads: ranks, top-N pages and friends lists of any boards in one request."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
 
 from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Numbers, Whole, name_bytes
-from agent.errors import Refused
+from agent.errors import Malformed, Refused, TooLarge
 from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
@@ -19,9 +19,12 @@ from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
 from agent.service.dispatch import Context, RankRead, ReadAfter, action
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
+from agent.service.services import Services
 
 READS_MAX = 100
 TOP_MAX = 100  # members of one page
+
+Members = Annotated[list[Name], msgspec.Meta(min_length=1, max_length=AMONG_MAX)]
 
 
 class AmongAnswer(WindowAnswer):
@@ -36,7 +39,7 @@ class AmongAnswer(WindowAnswer):
 
 
 class ReadsAnswer(msgspec.Struct):
-    """One result per read, in request order: a page, a member's rank or a problem document."""
+    """One result per read, in request order: a page, a rank, a friends list or a problem."""
 
     reads: list[Any]
 
@@ -45,7 +48,8 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     """One read in a batch.
 
     With `member`, returns its rank, optionally with neighbors and its rank in the previous window.
-    Otherwise returns the top `limit` members. `window` is a window name or ID.
+    With `members`, ranks them relative to each other. Otherwise returns the top `limit` members.
+    `window` is a window name or ID.
     """
 
     board: str
@@ -54,6 +58,19 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     neighbors: Annotated[Whole, msgspec.Meta(ge=0, le=NEIGHBORS_MAX)] = 0
     previous: bool = False
     limit: Annotated[Whole, msgspec.Meta(ge=1, le=TOP_MAX)] = 10
+    members: Members | None = None
+
+    @property
+    def rows(self) -> int:
+        """The maximum number of rows in its result."""
+        if self.members is not None:
+            return len(self.members)
+        return self.limit if self.member is None else 2 * self.neighbors + 1
+
+    @property
+    def is_plain_rank(self) -> bool:
+        """Whether it needs only one member's rank, which can be read together with others."""
+        return self.member is not None and not (self.neighbors or self.previous or self.members)
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -70,17 +87,18 @@ class ShowSeveral(ReadAfter):
 
 @action("read", boards="any", load=Reads.RANKS)
 async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
-    """Read ranks and top-N pages from several boards.
+    """Read ranks, top-N pages and friends lists from several boards.
 
     Each read succeeds or fails independently.
     """
     reads = request.batch.reads
-    groups: dict[object, list[int]] = {}  # members and nothing more are read together, by window
+    if (friends := sum(len(read.members or ()) for read in reads)) > AMONG_MAX:
+        raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
+    groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
-        alone = read.member is not None and not read.neighbors and not read.previous
-        groups.setdefault((read.board, read.window) if alone else at, []).append(at)
+        groups.setdefault((read.board, read.window) if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
-    rows = sum(read.limit if read.member is None else 2 * read.neighbors + 1 for read in reads)
+    rows = sum(read.rows for read in reads)
     async with context.services.room_for(rows), asyncio.TaskGroup() as group:
         tasks = []
         for key, places in groups.items():
@@ -96,16 +114,28 @@ async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
 async def _one(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:
     (read,) = reads
     try:
-        placed = await _window(context, read, after)
-        if read.member is None:
-            return [await page_answer(context.services, placed, read.limit)]
-        name_bytes(read.member)
-        answer = await member_answer(
-            context.services, placed, read.member, read.neighbors, previous=read.previous
-        )
-        return [answer]
+        return [await _read(context, read, after)]
     except Refused as error:
         return [error]
+
+
+async def _read(context: Context, read: Read, after: str | None) -> object:
+    """Run one read, by its kind. Arguments are validated before waiting for `after`."""
+    services = context.services
+    if read.members is not None:
+        for field in ("member", "neighbors", "previous"):
+            if getattr(read, field) not in (None, 0):
+                raise Malformed("cannot be combined with `members`", field=field)
+        members = _distinct(read.members)
+        services.overload.check(Reads.FRIENDS)
+        return await _among(services, await _window(context, read, after), members)
+    if read.member is not None:
+        name_bytes(read.member)
+        placed = await _window(context, read, after)
+        return await member_answer(
+            services, placed, read.member, read.neighbors, previous=read.previous
+        )
+    return await page_answer(services, await _window(context, read, after), read.limit)
 
 
 async def _members(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:
@@ -139,7 +169,7 @@ async def _window(context: Context, read: Read, after: str | None) -> BoardWindo
 class AmongRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The members to rank. Duplicates are ignored."""
 
-    members: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=AMONG_MAX)]
+    members: Members
 
 
 class ShowAmong(RankRead):
@@ -149,26 +179,37 @@ class ShowAmong(RankRead):
 
     def check_before_waiting(self) -> None:
         """Reject an invalid name."""
-        for at, name in enumerate(dict.fromkeys(self.among.members)):
-            name_bytes(name, f"members[{at}]")
+        _distinct(self.among.members)
 
 
 @action("read", load=Reads.FRIENDS)
 async def show_among(context: Context, request: ShowAmong) -> AmongAnswer:
     """Rank up to 5,000 members relative to each other."""
-    services = context.services
-    names = list(dict.fromkeys(request.among.members))
-    members = [name_bytes(name, f"members[{at}]") for at, name in enumerate(names)]
+    services, members = context.services, _distinct(request.among.members)
     placed = services.window(request.board, request.window)
     async with services.room_for(len(members)):
-        view = await services.ranks.among(placed, members)
-        fresh = freshness_of(view.as_of, services.now_ms())
-        fresh.require(request.max_lag_ms)  # before the details of thousands are read
-        entries = await completed(services, placed, view.entries)
-    there = {entry.member for entry in entries}
+        return await _among(services, placed, members, request.max_lag_ms)
+
+
+def _distinct(names: Sequence[str]) -> dict[str, bytes]:
+    """Validate and encode names, dropping duplicates."""
+    return {name: name_bytes(name, f"members[{at}]") for at, name in enumerate(names)}
+
+
+async def _among(
+    services: Services,
+    placed: BoardWindow,
+    members: Mapping[str, bytes],
+    max_lag_ms: int | None = None,
+) -> AmongAnswer:
+    view = await services.ranks.among(placed, [*members.values()])
+    fresh = freshness_of(view.as_of, services.now_ms())
+    fresh.require(max_lag_ms)  # before the details of thousands are read
+    entries = await completed(services, placed, view.entries)
+    ranked = {entry.member for entry in entries}
     return AmongAnswer(
         **about(placed, fresh),
         total=len(entries),
         entries=entries,
-        missing=[name for name in names if name not in there],
+        missing=[name for name in members if name not in ranked],
     )

@@ -15,6 +15,7 @@ from tallyring.answers import (
     Window,
     Written,
 )
+from tallyring.batch_reads import ReadRequest, ReadResult
 from tallyring.blocking import Client
 from tallyring.client import AsyncClient
 from tallyring.entry import Entry, Score
@@ -92,6 +93,8 @@ __all__ = [
     "RankStoreDown",
     "RankedEntry",
     "RateLimited",
+    "ReadRequest",
+    "ReadResult",
     "Rebuilding",
     "Refused",
     "Removed",

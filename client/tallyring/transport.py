@@ -15,6 +15,7 @@ from typing import Any
 import httpx2
 
 from tallyring.answers import Written
+from tallyring.batch_reads import region_failure
 from tallyring.errors import (
     NotRanked,
     Refused,
@@ -166,9 +167,12 @@ class Transport:
                     )
                 if response.is_success:
                     answered = response.json()
-                    call.succeeded(region, monotonic())
-                    return answered
-                error = error_of(response.status_code, response.headers, response.content)
+                    error: Refused | Unreachable | None = region_failure(path, answered)
+                    if error is None:
+                        call.succeeded(region, monotonic())
+                        return answered
+                else:
+                    error = error_of(response.status_code, response.headers, response.content)
             except TimeoutError as broken:  # the call's own time is up
                 # With `after` the region may be well, and wait for the write.
                 error = _late() if "after" in query else _unreachable(region, broken)

@@ -1,4 +1,4 @@
-"""`tallyring add`, `score`, `top`, `rank` and `counter` write and read scores."""
+"""`tallyring add`, `score`, `top`, `rank`, `among` and `counter` write and read scores."""
 
 from __future__ import annotations
 
@@ -187,6 +187,21 @@ def rank(
     around = [line for line in answer["neighbors"] if line["member"] != member]
     lines = sorted([*around, answer], key=lambda line: int(line["rank"]))
     api.show(answer, lambda: _ranked(lines, title))
+
+
+@click.command(epilog="Example: tallyring among trophies ann bob zoe")
+@click.argument("board")
+@click.argument("members", nargs=-1, required=True)
+@WINDOW
+@api_options
+def among(api: Api, board: str, members: tuple[str, ...], window: str | None) -> None:
+    """Rank MEMBERS of BOARD relative to each other, as in a friends list."""
+    path = f"/v1/boards/{segment(board)}/among"
+    answer = api.send("POST", path, {"members": members}, {"window": window})
+    title = f"{_of_window(board, answer)}: {plural(answer['total'], 'member')}"
+    if answer["missing"]:
+        title += f"; not ranked: {', '.join(map(safe, answer['missing']))}"
+    api.show(answer, lambda: _ranked(answer["entries"], title))
 
 
 @click.command(epilog="Example: tallyring counter visits --by 2")

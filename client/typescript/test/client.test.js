@@ -58,6 +58,12 @@ test("reads and writes have the names of the Python client", async () => {
   assert.deepEqual([ann.rank, ann.data, ann.neighbors[0].member], [2, { kart: 7 }, "bob"]);
   const clan = await game.among("laps", ["ann", "zoe"], { after: last });
   assert.deepEqual([clan.entries.length, clan.missing], [1, ["zoe"]]);
+  const reads = [{ limit: 1 }, { member: "ann" }, { members: ["ann", "zoe"] }, { member: "zoe" }];
+  const screen = await game.read(reads.map((read) => ({ board: "laps", ...read })), { after: last });
+  assert.deepEqual(
+    [screen[0].entries[0].member, screen[1].rank, screen[2].missing, screen[3].code],
+    ["bob", 2, ["zoe"], "not_ranked"],
+  );
   await game.define("likes", { rule: "distinct" });
   await game.like("likes", "clip/7", "ann/x");
   await game.like("likes", "clip/7", "bob");

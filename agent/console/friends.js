@@ -1,0 +1,28 @@
+// Ranks a list of players relative to each other.
+import { call, pathOf, useChange } from "./api.js";
+import { html, useState } from "./html.js";
+import { ProblemBox } from "./parts.js";
+
+// `Table` renders the ranked entries.
+export function Friends({ board, window, Table }) {
+  const [result, setResult] = useState(null);
+  const compare = useChange(async (text) => {
+    setResult(null);
+    const path = `${pathOf("boards", board, "among")}?window=${encodeURIComponent(window)}`;
+    const response = await call("POST", path, { members: text.split("\n").filter(Boolean) });
+    setResult(await response.json());
+  });
+  const submit = (event) => {
+    event.preventDefault();
+    compare.run(event.target.members.value);
+  };
+  return html`
+    <form onSubmit=${submit}>
+      <label>Names, one per line <textarea name="members" spellcheck="false" required /></label>
+      <button aria-busy=${compare.busy}>Compare</button>
+    </form>
+    <${ProblemBox} problem=${compare.problem} />
+    ${result?.total > 0 && html`<${Table} entries=${result.entries} />`}
+    ${result?.missing.length > 0 && html`<p>Not ranked: ${result.missing.map((name, index) =>
+      html`${index > 0 && ", "}<bdi>${name}</bdi>`)}</p>`}`;
+}
