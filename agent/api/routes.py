@@ -197,6 +197,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/ranks",
         bulk_reads.show_several,
         body="batch",
+        body_bytes_max=AMONG_BYTES_MAX,
         adapter=read_batch,
         query=(AFTER,),
         codes=("too_stale", "busy"),

@@ -166,6 +166,7 @@ class Client(Blocking[AsyncClient]):
     pages = _iterates(AsyncClient.pages)
     live = _iterates(AsyncClient.live)
     among = waits(AsyncClient.among)
+    read = waits(AsyncClient.read)
     counter = waits(AsyncClient.counter)
     likes = _iterates(AsyncClient.likes)
     is_liked = waits(AsyncClient.is_liked)

@@ -33,6 +33,7 @@ from tallyring.answers import (
     Written,
     answer,
 )
+from tallyring.batch_reads import READS_PATH, ReadRequest, ReadResult, result_of
 from tallyring.delivery import Delivery, OnRefused
 from tallyring.entry import COUNTERS, Clock, Entry, Score, apply_clock, json_score, unix_ms
 from tallyring.errors import (
@@ -356,6 +357,13 @@ class AsyncClient:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
         path, body = _path("boards", board, "among"), {"members": list(members)}
         return answer(Among, await self._read(after, "POST", path, {"window": window}, body))
+
+    async def read(
+        self, reads: Iterable[ReadRequest], *, after: Written | str | None = None
+    ) -> list[ReadResult]:
+        """Send up to 100 reads in one request. A read that fails is returned as its error."""
+        batch = await self._read(after, "POST", READS_PATH, {}, {"reads": list(reads)})
+        return [result_of(each, includes_after=batch["includes_after"]) for each in batch["reads"]]
 
     async def counter(self, name: str, *, after: Written | str | None = None) -> int:
         """A counter's value; 0 if it was never written."""

@@ -38,6 +38,9 @@ type Read = { includes_after: boolean };
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+/** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
+export type ReadRequest = Schemas["Read"];
+export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | Refused;
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
   windows?: (string | Schemas["WindowSpec"])[];
@@ -79,6 +82,10 @@ const ELSEWHERE_MS = 50; // in which another region is tried first, if there is 
 const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 /** Refusals of a region that has no ranks, or lacks the write of `after`. */
 const LACKS = ["rank_store_down", "too_stale"];
+
+const READS_PATH = "/v1/ranks";
+
+const refusedRead = (problem: Schemas["Problem"]) => new Refused(problem, problem.status, 1_000);
 
 /** For all waiting: the clock of `Date` may be set back meanwhile. */
 const nowMs = (): number => Math.floor(performance.now());
@@ -497,6 +504,19 @@ export class Client {
     return this.#read(given, "POST", path("boards", board, "among"), options);
   }
 
+  /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+  async read<S = number>(
+    reads: ReadRequest[],
+    given: Pick<Reading, "after"> = {},
+  ): Promise<ReadResult<S>[]> {
+    const batch = await this.#read(given, "POST", READS_PATH, { body: { reads } });
+    const { includes_after } = batch;
+    return batch.reads.map((result: any) => {
+      if (!result.code) return { ...result, includes_after };
+      return !includes_after && MAY_CHANGE.includes(result.code) ? late() : refusedRead(result);
+    });
+  }
+
   /** A counter's value; 0 if it was never written. */
   async counter(name: string, given: Pick<Reading, "after"> = {}): Promise<number> {
     return (await this.#read(given, "GET", path("counters", name), {}, false)).value;
@@ -572,10 +592,13 @@ export class Client {
         const response = await send(this.#fetch, url, { method, headers, body, signal });
         if (response.ok) {
           const answer = await response.json();
-          call.succeeded(region);
-          return answer;
-        }
-        failure = await errorOf(response);
+          // If every read of a batch failed temporarily, another region may serve it.
+          if (where !== READS_PATH || !answer.reads.every((read: any) => read.status >= 500)) {
+            call.succeeded(region);
+            return answer;
+          }
+          failure = refusedRead(answer.reads[0]);
+        } else failure = await errorOf(response);
       } catch (error) {
         failure = unreachable(region.url, error);
         timedOut = error instanceof DOMException && error.name === "TimeoutError";
