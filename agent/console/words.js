@@ -65,7 +65,7 @@ export const TIES = {
   member: "ties are ordered by name",
 };
 
-export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf, windows = [] }) {
+export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf, add = {}, windows = [] }) {
   let best = order === "low" ? "lower is better" : "higher is better";
   if (columns) best = `ranks follow ${columns.map(({ name }) => name).join(", then ")}`;
   let counts = RULES[rule];
@@ -73,5 +73,8 @@ export function definitionWords({ rule, order, ties, columns, decimals, best_of:
   if (rule === "mean" && decimals === undefined) counts += ", in thousandths";
   const deadlines = windows.filter((window) => window.certify_after).map(({ name, certify_after: after }) =>
     ` If agents are unreachable, a majority certifies each ${name} ${after} after it closes.`);
-  return `This board ${counts}; ${best}, and ${TIES[ties]}.${deadlines.join("")}`;
+  const limits = Object.entries(add).map(([bound, value]) =>
+    `at ${bound === "min" ? "least" : "most"} ${scoreText(value)}`);
+  const entries = limits.length ? ` An entry adds ${limits.join(" and ")}.` : "";
+  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${deadlines.join("")}`;
 }

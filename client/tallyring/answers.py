@@ -202,6 +202,7 @@ class BoardOptions(TypedDict, total=False):
     ties: Literal["first", "last", "shared", "member"] | None
     windows: Sequence[str | Window]
     score: Mapping[Literal["min", "max"], Value] | None
+    add: Mapping[Literal["min", "max"], Value] | None
     rate: Mapping[Literal["per_member", "per_s"], int] | None
     results: Literal["keep"] | None
     key_retention: str | None

@@ -70,6 +70,8 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
             click.option(
                 "--rate", help="Per-member rate limit as COUNT/SECONDS, for example 10/60."
             ),
+            click.option("--add-max", type=number, help="For 'sum' and 'mean': maximum per entry."),
+            click.option("--add-min", type=number, help="For 'sum' and 'mean': minimum per entry."),
             click.option("--max", "score_max", type=number, help="Maximum score."),
             click.option("--min", "score_min", type=number, help="Minimum score."),
             click.option(
@@ -77,7 +79,8 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 "windows",
                 multiple=True,
                 help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d',"
-                " 'day,certify_after=6h' or 'week,week_start=sunday,reset_hour=4';"
+                " 'day,certify_after=6h', 'week,week_start=sunday,reset_hour=4' or"
+                " 'season:cup,start=2027-03-06T00:00:00Z,every=7d,duration=2d';"
                 " can be repeated.",
             ),
             click.option("--ties", type=click.Choice(TIES), help="Tie-breaking policy."),
@@ -111,19 +114,23 @@ def _fields(
     columns: tuple[str, ...] = (),
     rate: str | None,
     keep_results: bool,
-    score_min: float | None,
-    score_max: float | None,
-    **texts: str | int | None,
+    **others: Any,
 ) -> dict[str, Any]:
-    definition: dict[str, Any] = {"rule": rule, **texts}
+    ranges = {
+        field: _given({end: others.pop(f"{field}_{end}", None) for end in ("min", "max")}) or None
+        for field in ("score", "add")
+    }
+    definition: dict[str, Any] = {"rule": rule, **others}
     definition["grow_only"] = True if grow_only else None
     definition["windows"] = [_window(text) for text in windows] or None
     definition["columns"] = [parse_column(text) for text in columns] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
-    bounds = (("min", score_min), ("max", score_max))
-    definition["score"] = {name: bound for name, bound in bounds if bound is not None} or None
-    return {name: value for name, value in definition.items() if value is not None}
+    return _given(definition | ranges)
+
+
+def _given(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 _TRUTH = {"true": True, "false": False}  # no name, time or zone has such a value
@@ -218,8 +225,8 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @click.option(
     "--unset",
     multiple=True,
-    type=click.Choice(("ties", "score", "rate", "grow-only", "key-retention")),
-    help="Restore this option's default; 'score' is --min and --max.",
+    type=click.Choice(("ties", "score", "add", "rate", "grow-only", "key-retention")),
+    help="Restore this option's default; 'score' is --min and --max, 'add' both --add bounds.",
 )
 @dry_run_option
 @api_options

@@ -7,11 +7,14 @@ other content.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
+from itertools import cycle
 from random import Random
 
 from msgspec.structs import replace as replace_spec
 
+from agent.boards.add_range import AddRange
 from agent.boards.definition import Definition
 from agent.boards.score_format import Column
 from agent.boards.windows.spec import WindowSpec
@@ -67,6 +70,12 @@ def _in_each_series(definition: Definition) -> tuple[Definition, ...]:
     return tuple(replace_spec(definition, windows=windows) for windows in _SERIES)
 
 
+def _partly_limited(definitions: Iterable[Definition]) -> tuple[Definition, ...]:
+    """Limit `add` in every other definition, so that regions disagree and retries meet changes."""
+    limits = cycle((None, AddRange(-2, 3)))
+    return tuple(replace_spec(definition, add=next(limits)) for definition in definitions)
+
+
 def _keeping_results(definition: Definition) -> tuple[Definition, ...]:
     series = ((DAY,), (DAY, HOUR))
     return tuple(replace_spec(definition, results="keep", windows=windows) for windows in series)
@@ -75,7 +84,7 @@ def _keeping_results(definition: Definition) -> tuple[Definition, ...]:
 THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     "keyed": {"clicks": _KEYED, "wins": _KEYED},
     "windows": {
-        "clicks": tuple(
+        "clicks": _partly_limited(
             Definition(rule="sum", windows=windows, key_retention="10m") for windows in _WINDOWED
         ),
         "laps": tuple(
@@ -105,7 +114,7 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     },
     "means": {
         "laps": tuple(replace_spec(spec, rule="mean", min_entries=3) for spec in _KEYED),
-        "laps-1": tuple(replace_spec(spec, rule="mean") for spec in _KEYED),
+        "laps-1": _partly_limited(replace_spec(spec, rule="mean") for spec in _KEYED),
         "runs": (
             Definition(rule="mean", results="keep", min_entries=2, windows=(DAY,)),
             Definition(rule="mean", results="keep", min_entries=2, windows=(DAY, HOUR)),

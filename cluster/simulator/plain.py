@@ -69,6 +69,15 @@ def stored(definition: Definition, number: int) -> int:
     return number * 2**24 + 1 if definition.rule == "mean" else number
 
 
+def may_add(definition: Definition, number: int) -> bool:
+    """Whether an amount is within the board's `add` range, which must have two integer bounds."""
+    if definition.add is None:
+        return True
+    assert isinstance(definition.add.min, int)
+    assert isinstance(definition.add.max, int)
+    return definition.add.min <= number <= definition.add.max
+
+
 def mean(definition: Definition, added: Score | None) -> Score | None:
     """The mean in thousandths, from what all entries have added; None below `min_entries`."""
     if added is None:

@@ -161,6 +161,9 @@ class _Outcome:
         known = figure.key is not None and (self._is_known(figure) or self._kept(figure))
         if not known and not self._windows(figure).open:
             reasons.add("window_closed")
+        if not known and not plain.may_add(definition, figure.number):
+            self._seen["entry outside the add range"] += 1
+            reasons.add("out_of_range")
         return reasons
 
     def _windows(self, figure: Figure) -> Windows:

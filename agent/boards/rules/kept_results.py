@@ -85,6 +85,8 @@ class KeptResults(ScoringRule):
         stands = max((value for value in known if value is not None), default=None)
         if stands is None:
             counting.routes(place, at_ms)  # refuses what no window takes
+            if self.settings.add_limits is not None:
+                self.settings.add_limits.check(self.amount(score))
             for route in opened:
                 owner = (route.space, member)
                 gain = counting.results(owner).gain(score, self.best_of) if self.best_of else score

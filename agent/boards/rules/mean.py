@@ -108,7 +108,7 @@ class _Average(ScoringRule):
 class KeptMean(_Average, KeptSum):
     """`mean` on a board that keeps its results."""
 
-    options = frozenset({"results", "min_entries", "decimals", "best_of"})
+    options = frozenset({"add", "results", "min_entries", "decimals", "best_of"})
 
     def number(self, counting: Counting, entry: Entry) -> int:
         """The `add` of an entry, counted once."""
@@ -125,7 +125,7 @@ class KeptMean(_Average, KeptSum):
 class Mean(_Average, Sum):
     """The average of what was added to a member in all regions."""
 
-    options = frozenset({"results", "key_retention", "min_entries", "decimals", "best_of"})
+    options = KeptMean.options | {"key_retention"}
     kept = KeptMean
     adjustable = False
 

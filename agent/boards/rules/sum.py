@@ -68,7 +68,7 @@ class KeptSum(KeptResults):
     """`sum` on a board that keeps its results."""
 
     name = "sum"
-    options = frozenset({"grow_only", "results", "decimals", "columns", "best_of"})
+    options = frozenset({"add", "grow_only", "results", "decimals", "columns", "best_of"})
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
@@ -97,7 +97,7 @@ class Sum(ScoringRule):
     """What was added to a member in all regions."""
 
     name = "sum"
-    options = frozenset({"grow_only", "results", "key_retention", "decimals", "columns", "best_of"})
+    options = KeptSum.options | {"key_retention"}
     kinds = COUNTER_KINDS | {Kind.COMPENSATION, Kind.ADJUSTMENT}
     adjustable = True
     plain_total = True
@@ -208,6 +208,7 @@ class SumCounting:
         self._effect = counting.effect
         self._board = counting.board
         self._least, self._greatest = settings.least, settings.greatest
+        self._add_limits = settings.add_limits
         self._adjusts = bool(rule.format.columns)  # whether `_stored_amount` is needed
         inc = counting.writer.inc
         self._up = slot_of_replica(Kind.UP, inc)
@@ -295,6 +296,8 @@ class SumCounting:
         Args:
             effects: for a keyed entry, receives what its record has to say.
         """
+        if self._add_limits is not None:
+            self._add_limits.check(amount)
         windows = self._windows if routes is self._routes else self._use(routes)
         if self._adjusts:
             totals = zip(routes, self._scores(member, routes), strict=True)

@@ -9,22 +9,22 @@ import msgspec
 from agent.boards.definition import Definition
 from agent.service.validation import refuse
 
-_OBJECTS = ("score", "rate")  # may be partial, so they are validated after merging
+_NUMBERS = dict[str, int | float | None]
+# These may be partial, so they are validated after merging.
+_OBJECTS = {"score": _NUMBERS, "rate": _NUMBERS, "add": dict[str, Any]}
 DefinitionPatch = msgspec.defstruct(
     "DefinitionPatch",
     [
         (
             field.name,
-            (dict[str, int | float | None] if field.name in _OBJECTS else field.type)
-            | msgspec.UnsetType
-            | None,
+            _OBJECTS.get(field.name, field.type) | msgspec.UnsetType | None,
             msgspec.UNSET,
         )
         for field in msgspec.structs.fields(Definition)
     ],
     namespace={
-        "__doc__": "The fields of a definition to change. Null restores a default, `score` and"
-        " `rate` are merged, and a list replaces the whole list."
+        "__doc__": "The fields of a definition to change. Null restores a default, `score`,"
+        " `add` and `rate` are merged, and a list replaces the whole list."
     },
     module=__name__,
     forbid_unknown_fields=True,
@@ -42,9 +42,10 @@ def patched(definition: Definition, patch: msgspec.Struct, score_range: object) 
         refuse(error, Definition)
 
 
-def _merged(fields: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
+def _merged(target: object, changes: dict[str, Any]) -> dict[str, Any]:
+    fields = target if isinstance(target, dict) else {}
     merged = fields | {
-        name: _merged(fields.get(name, {}), value) if isinstance(value, dict) else value
+        name: _merged(fields.get(name), value) if isinstance(value, dict) else value
         for name, value in changes.items()
     }
     return {name: value for name, value in merged.items() if value is not None}
