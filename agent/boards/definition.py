@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgpack
 import msgspec
 
+from agent.boards.rules.add_range import AddRange, checked_range, limits_of
 from agent.boards.rules.base import NOT_NEGATIVE, ScoringRule, Settings
 from agent.boards.rules.registry import RULES
 from agent.boards.score_format import (
@@ -89,6 +90,7 @@ class Definition(
       `distinct`, `unique` and `trend`, which store no timestamps, or to `shared` with `columns`.
     - `windows`: the time windows in which entries are counted.
     - `score`: the allowed score range. The default depends on `rule` and `ties`.
+    - `add`: on a `sum` or `mean` board, the allowed amount of one entry.
     - `rate`: the per-member rate limit.
     - `results`: `keep` stores each result under its key so that it can be retracted.
     - `key_retention`: how long idempotency keys are kept (default 1 hour, maximum 7 days).
@@ -108,6 +110,7 @@ class Definition(
         msgspec.Meta(extra_json_schema={"minItems": 1, "maxItems": WINDOWS_MAX}),
     ] = (ALL,)
     score: ScoreRange | None = None
+    add: AddRange | None = None
     rate: Rate | None = None
     results: Results | None = None
     key_retention: Duration | None = None
@@ -143,6 +146,7 @@ class Definition(
                 self.score_format,
                 self.entry_format,
                 int(self.best_of or 0),
+                limits_of(self.add, self.entry_format) if self.add else None,
             )
         )
 
@@ -270,6 +274,7 @@ def check(definition: Definition) -> Definition:
     return msgspec.structs.replace(
         definition,
         score=score,
+        add=checked_range(definition.add, definition.entry_format),
         windows=windows,
         ties=None if definition.ties == default_ties else definition.ties,
         key_retention=_key_retention(definition),

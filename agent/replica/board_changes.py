@@ -65,6 +65,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.DECIMALS, definition.decimals),
         (features.COLUMNS, definition.columns),
         (features.BEST_OF, definition.best_of),
+        (features.ADD_RANGE, definition.add),
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
     ):

@@ -19,6 +19,7 @@ IMPORTED_DATA = "imported_data"  # an imported score carries `data`
 LARGE_MODERATION = "large_moderation"  # over 200,000 erasures or active bans
 SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
 DEADLINES = "deadlines"  # `certify_after`, and frozen marks that are votes
+ADD_RANGE = "add_range"  # the board option `add`
 
 FEATURES = frozenset(
     {
@@ -34,5 +35,6 @@ FEATURES = frozenset(
         LARGE_MODERATION,
         SHARD_FINALS,
         DEADLINES,
+        ADD_RANGE,
     }
 )

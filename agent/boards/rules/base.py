@@ -15,6 +15,7 @@ from typing import NamedTuple, NoReturn, Protocol, TypeAlias
 
 import msgspec
 
+from agent.boards.rules.add_range import AddLimits
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
@@ -60,6 +61,7 @@ class Settings(NamedTuple):
     low: whether lower scores are better.
     least, greatest: the range of stored scores.
     best_of: how many of a member's results count; 0: all.
+    add_limits: the range of one entry's amount. Duplicates are exempt, since it may have changed.
     """
 
     low: bool
@@ -72,6 +74,7 @@ class Settings(NamedTuple):
     score_format: ScoreFormat = INTEGERS
     entry_format: ScoreFormat = INTEGERS
     best_of: int = 0
+    add_limits: AddLimits | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.add_range import AddRange
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
 from agent.boards.score_format import Column
@@ -53,6 +54,7 @@ class FullDefinition(msgspec.Struct):
     decimals: int | UnsetType = UNSET
     columns: list[Column] | UnsetType = UNSET
     best_of: int | UnsetType = UNSET
+    add: AddRange | UnsetType = UNSET
 
 
 class EffectiveRange(msgspec.Struct):
@@ -170,6 +172,7 @@ def full(definition: Definition) -> FullDefinition:
         decimals=definition.decimals or UNSET,
         columns=definition.columns or UNSET,
         best_of=definition.best_of or UNSET,
+        add=definition.add or UNSET,
     )
 
 
