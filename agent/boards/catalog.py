@@ -20,7 +20,7 @@ from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition
 from agent.boards.rules.base import CountedBoard, ScoringRule
 from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
 from agent.boards.windows.routing import CountedSeries
-from agent.boards.windows.series import Window
+from agent.boards.windows.series import PREVIOUS, Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
 from agent.crdt.adjustment import REGISTERS_MARKER, REMOVALS_MARKER
 from agent.crdt.cell import Row, Value
@@ -157,7 +157,7 @@ class Board(CountedBoard):
     def resolve(self, text: str | None, now_ms: int) -> Window:
         """The window that a request names.
 
-        By id, by name (the one open now), or without either the first one.
+        By id, by name (the current one), by `previous:` and a name, or by default the first one.
 
         Raises:
             NotFound: (`unknown_window`) the board has none of this name, or none that is open.
@@ -171,10 +171,11 @@ class Board(CountedBoard):
             window = counted.series.named(name, now_ms) if counted.shown else None
             if window is not None:
                 return window
+        hint = f"its windows: {', '.join(names)}"
+        if name.startswith(PREVIOUS):
+            hint = f"`previous:` needs the name of a window that repeats and has ended once; {hint}"
         raise NotFound(
-            "unknown_window",
-            f"window: board {self.name!r} has no window {name[:80]!r}",
-            hint=f"its windows: {', '.join(names)}",
+            "unknown_window", f"window: board {self.name!r} has no window {name[:80]!r}", hint=hint
         )
 
     def place(self, window: Window) -> BoardWindow:

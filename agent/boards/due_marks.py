@@ -83,7 +83,7 @@ def due_marks(
         waits = uncertified(line.member, gone.id)
         if waits:
             kept = line.series.window(waits)
-            before = None if kept is None else line.series.at(kept.start_ms - 1)
+            before = None if kept is None else line.series.before(kept)
             if before is None or before.id <= marks.collected(line.member):
                 continue
             gone = before

@@ -25,12 +25,18 @@ async function loadBoard(name) {
   return { board, tag: response.headers.get("ETag"), windows };
 }
 
+// Between occurrences of a season no window is open, so the latest one with scores is shown.
+function selected(requested, { windows: [first] }, listed) {
+  const isOccurrence = ({ window }) => `${window}:`.startsWith(`${first.name}:`);
+  return requested ?? first.window ?? listed.find(isOccurrence)?.window ?? first.name;
+}
+
 export function Board({ name, options, caller }) {
   const { data, problem, reload } = usePolled(() => loadBoard(name), EVERY_MS, name);
   const [member, setMember] = useState("");
   if (!data) return html`<h1>${name}</h1><${ProblemBox} problem=${problem} />`;
   const { board, tag, windows } = data;
-  const chosen = options.get("window") ?? board.windows[0].window;
+  const chosen = selected(options.get("window"), board, windows);
   const { closes_at: closesAt, state, final } = windows.find((its) => its.window === chosen) ?? {};
   const choose = (event) => {
     location.hash = boardLink(name, event.target.value);
@@ -51,6 +57,8 @@ export function Board({ name, options, caller }) {
       <${PlayerSearch} label="Player on this board" name=${member} find=${setMember} />
     </div>
     ${state === "open" && closesAt && html`<p>Open for entries until <${Time} at=${closesAt} />.</p>`}
+    ${board.windows.filter((its) => !its.window && its.next_reset).map((its) => html`
+      <p key=${its.name}>The next ${windowWords(its.name)} opens at <${Time} at=${its.next_reset} />.</p>`)}
     <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member}
       definition=${board.definition} />
     ${member && html`<button class="quiet" onClick=${() => setMember("")}>← top ranks</button>`}

@@ -34,7 +34,8 @@ export function boardLink(board, window) {
 }
 
 // A window's id as people say it: `day:2026-11-30` is "day 2026-11-30".
-export const windowWords = (id) => (id === "all" ? "all time" : id.replace(":", " "));
+export const windowWords = (id) => (id === "all" ? "all time" : id.replace(/^season:([^:]+):|:/, (_, season) =>
+  (season ? `season ${season}, ` : " ")));
 
 export const plural = (count, word) => `${number(count)} ${word}${count === 1 ? "" : "s"}`;
 
@@ -73,8 +74,10 @@ export function definitionWords({ rule, order, ties, columns, decimals, best_of:
   if (rule === "mean" && decimals === undefined) counts += ", in thousandths";
   const deadlines = windows.filter((window) => window.certify_after).map(({ name, certify_after: after }) =>
     ` If agents are unreachable, a majority certifies each ${name} ${after} after it closes.`);
+  const schedules = windows.filter((window) => window.every).map(({ name, every, duration, zone }) =>
+    ` The ${windowWords(name)} repeats every ${every}${duration ? ` for ${duration}` : ""} (${zone}).`);
   const limits = Object.entries(add).map(([bound, value]) =>
     `at ${bound === "min" ? "least" : "most"} ${scoreText(value)}`);
   const entries = limits.length ? ` An entry adds ${limits.join(" and ")}.` : "";
-  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${deadlines.join("")}`;
+  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${schedules.join("")}${deadlines.join("")}`;
 }

@@ -25,8 +25,7 @@ def open_windows(series: Series, now_ms: int) -> list[Window]:
     if series.endless:
         return [window for window in [series.window("all")] if window is not None]
     windows = []
-    # The one that closes next, or else the one of now, or the only one of a season.
-    window = series.at(now_ms - series.grace_ms) or series.at(now_ms) or series.window(series.name)
+    window = series.upcoming(now_ms - series.grace_ms) or series.at(now_ms)
     while window is not None and window.start_ms <= now_ms:
         if series.closes_ms(window) > now_ms:
             windows.append(window)
@@ -42,13 +41,11 @@ def next_look_ms(
     for counted in board.counted:
         if not counted.shown or counted.series.endless:
             continue
-        window = counted.series.at(now_ms + AHEAD_MS)
-        if window is None:
-            window = counted.series.window(counted.series.name)
-            if window is not None:
-                times.append(window.start_ms - AHEAD_MS)
-        elif counted.series.after(window) is not None:
-            times.append(window.end_ms - AHEAD_MS)
+        window = counted.series.upcoming(now_ms + AHEAD_MS)
+        if window is not None and window.start_ms <= now_ms + AHEAD_MS:
+            window = counted.series.after(window)
+        if window is not None:
+            times.append(window.start_ms - AHEAD_MS)
     for sliding in board.slidings:
         newest = sliding.counted.series.at(now_ms)
         if newest is not None:

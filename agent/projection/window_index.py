@@ -10,7 +10,9 @@ import json
 from collections.abc import Iterable
 
 from agent.boards.catalog import Board
+from agent.boards.windows.series import Series, Window
 from agent.errors import NotFound
+from agent.limits import TIME_MS_MAX
 from agent.projection.schedule import AHEAD_MS
 
 
@@ -23,20 +25,52 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
     """
     names = board.window_names()
     open_windows: dict[str, dict[str, int]] = {}
+    previous: dict[str, dict[str, tuple[int, int]]] = {}
     for name in names:
-        for at_ms in (now_ms, now_ms + AHEAD_MS):
-            try:
-                placed = board.place(board.resolve(name, at_ms))
-            except NotFound:
-                continue
-            if placed.expires_ms is None or now_ms < placed.expires_ms:
-                open_windows.setdefault(name, {})[placed.window.id] = placed.window.end_ms
+        try:
+            placed = board.place(board.resolve(name, now_ms))
+        except NotFound:
+            continue
+        if placed.ends and placed.counted.series.repeats:
+            current, previous[name] = _periods(placed.counted.series, placed.window, now_ms)
+        elif placed.expires_ms is None or now_ms < placed.expires_ms:
+            ahead = board.resolve(name, now_ms + AHEAD_MS)  # a sliding window may move
+            current = {ahead.id: ahead.end_ms}
+        else:
+            continue
+        if current:
+            open_windows[name] = current
     index = {
         "default": names[0],
         "open": open_windows,
+        "previous": previous,
         "stored": sorted(stored),
         "estimated": board.scoring.estimated,
         "rounded": board.scoring.rounded,
         "tenure": tenure,
     }
     return json.dumps(index, separators=(",", ":")).encode()
+
+
+def _periods(
+    series: Series, first: Window, now_ms: int
+) -> tuple[dict[str, int], dict[str, tuple[int, int]]]:
+    """By ID: until when the series' name selects a window, and the range in which `previous:` does.
+
+    Covers the windows from `first`, which the name selects now, to the next update of the index.
+    """
+    current: dict[str, int] = {}
+    previous: dict[str, tuple[int, int]] = {}
+    window: Window | None = series.latest_ended(now_ms) or first
+    while window is not None and window.start_ms <= max(first.start_ms, now_ms + AHEAD_MS):
+        following = series.after(window)
+        expires_ms = series.closes_ms(window) + (series.keep_ms or 0)
+        if now_ms < expires_ms:
+            if window.start_ms >= first.start_ms:
+                current[window.id] = TIME_MS_MAX if following is None else following.start_ms
+            # If it has ended here, it has also ended for a reader whose clock is behind.
+            from_ms = window.end_ms if window.end_ms > now_ms else 0
+            until_ms = expires_ms if following is None else min(expires_ms, following.end_ms)
+            previous[window.id] = from_ms, until_ms
+        window = following
+    return current, previous

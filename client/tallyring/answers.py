@@ -176,6 +176,8 @@ class Window(TypedDict, total=False):
     keep: str | None
     start: str | None
     end: str | None
+    every: str | None
+    duration: str | None
     certify: bool
     certify_after: str | None
     reset_hour: int

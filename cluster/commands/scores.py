@@ -90,7 +90,7 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
 
 WINDOW = click.option(
     "--window",
-    help="Window ID, or a name for the current window. Default: the board's first window.",
+    help="Window ID, name (the current one) or previous:NAME. Default: the board's first window.",
 )
 
 

@@ -63,7 +63,7 @@ class Batch:
         taking: dict[str, bytes] = {}
         closed: dict[str, bytes] = {}
         for frame in plain.frames(self.definition(name), at_ms):
-            series = frame.id.partition(":")[0]
+            series = plain.name_of(frame.id)
             space = prefixes[series] + frame.id.encode()
             if frame.start_ms < board.opens.get(series, -(2**62)):
                 continue

@@ -14,8 +14,8 @@ from random import Random
 
 from msgspec.structs import replace as replace_spec
 
-from agent.boards.add_range import AddRange
 from agent.boards.definition import Definition
+from agent.boards.rules.add_range import AddRange
 from agent.boards.score_format import Column
 from agent.boards.windows.spec import WindowSpec
 from cluster.simulator import events as ev
@@ -32,6 +32,9 @@ _HOURS = (
     WindowSpec("hour", grace="10m", keep="6h"),
 )
 _DAYS = (WindowSpec("day", grace="0s", keep="1h"), WindowSpec("day", grace="1h", keep="6h"))
+
+# An occurrence ends as the run begins, on the hour.
+_CUP = WindowSpec("season:cup", start="2027-01-15T05:30:00.000Z", every="1h", duration="30m")
 
 _KEYED = tuple(
     Definition(rule="sum", key_retention=retention, windows=windows)
@@ -50,7 +53,11 @@ _WINDOWED = tuple(
     for hour in _HOURS
     for rest in (
         (),
-        *((replace_spec(day, certify=False),) for day in _DAYS),
+        (replace_spec(_DAYS[0], certify=False),),
+        (
+            replace_spec(_DAYS[1], certify=False),
+            replace_spec(_CUP, grace=hour.grace, keep=hour.keep, certify=False),
+        ),
         (ALL,),
     )
 )
@@ -142,7 +149,12 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     # The run begins with the hour: that of before closes while it lasts.
     "finals": {
         "laps": tuple(
-            Definition(rule="best", order="low", windows=(ALL, hour)) for hour in _CLOSING
+            Definition(
+                rule="best",
+                order="low",
+                windows=(ALL, replace_spec(_CUP, grace=hour.grace, keep=hour.keep)),
+            )
+            for hour in _CLOSING
         ),
         "clicks": tuple(
             Definition(rule="sum", ties="shared", key_retention="10m", windows=(ALL, hour))

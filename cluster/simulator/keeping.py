@@ -270,9 +270,9 @@ def _is_counted(agent: SimulatedAgent, space: bytes) -> bool:
     board = agent.state.catalog.find(prefix[1 : 1 + prefix[0]].decode())
     if board is None or board.definition is None:
         return False
-    name = window.partition(":")[0]
+    name = plain.name_of(window)
     names = {counted.series.name for counted in board.counted if counted.prefix == prefix}
     return name in names and plain.start_of(window) >= board.opens.get(name, -(2**62))
 
 
-WINDOWS = ("hour:", "day:", "keys:")
+WINDOWS = ("hour:", "day:", "season:", "keys:")

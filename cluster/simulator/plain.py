@@ -295,16 +295,23 @@ def duration_ms(text: str) -> int:
 
 
 def frames(definition: Definition, at_ms: int) -> list[Frame]:
-    """The windows of a definition that a time falls in: `all`, hours and days."""
+    """The windows of a definition that a time falls in: `all`, hours, days and occurrences."""
     windows = []
     for spec in definition.windows:
         if spec.name == "all":
             windows.append(Frame("all", -_FOREVER, _FOREVER, _FOREVER))
             continue
-        span_ms = _SPAN_MS[spec.name]
-        start_ms = at_ms - at_ms % span_ms
+        if spec.every:  # in UTC, with a `duration` and a `keep`, and not in whole days
+            first_ms = int(datetime.fromisoformat(str(spec.start)).timestamp()) * 1000
+            span_ms, length = duration_ms(str(spec.duration)), 16
+            start_ms = at_ms - (at_ms - first_ms) % duration_ms(spec.every)
+            if at_ms < first_ms or at_ms >= start_ms + span_ms:
+                continue
+        else:
+            span_ms, length = _SPAN_MS[spec.name], 13 if spec.name == "hour" else 10
+            start_ms = at_ms - at_ms % span_ms
         text = datetime.fromtimestamp(start_ms / 1000, UTC).isoformat()
-        name = f"{spec.name}:{text[: 13 if spec.name == 'hour' else 10]}"
+        name = f"{spec.name}:{text[:length]}"
         closes_ms = start_ms + span_ms + duration_ms(spec.grace or "10m")
         ends_ms = closes_ms + duration_ms(spec.keep or _KEEP[spec.name])
         windows.append(Frame(name, start_ms, closes_ms, ends_ms))
@@ -323,12 +330,18 @@ def times_of(definition: Definition, window: str) -> tuple[int, int]:
 
 
 def start_of(window: str) -> int:
-    """When an hour or a day of UTC begins; the window `all` always was."""
+    """When an hour, a day or an occurrence begins in UTC; the window `all` always was."""
     if window == "all":
         return -_FOREVER
-    name, _, rest = window.partition(":")
+    name = name_of(window)
+    rest = window.removeprefix(f"{name}:")
     moment = datetime.fromisoformat(rest if name == "day" else f"{rest}:00")
     return int(moment.replace(tzinfo=UTC).timestamp()) * 1000
+
+
+def name_of(window: str) -> str:
+    """The name of a window's series."""
+    return ":".join(window.split(":")[: 2 if window.startswith("season:") else 1])
 
 
 def split(space: bytes) -> tuple[bytes, str]:
@@ -340,7 +353,7 @@ def split(space: bytes) -> tuple[bytes, str]:
 def series_of(space: bytes) -> tuple[bytes, str]:
     """(the member of the marks about a space's series, the window's id)."""
     prefix, window = split(space)
-    return prefix + window.partition(":")[0].encode(), window
+    return prefix + name_of(window).encode(), window
 
 
 def bucket_space(board: str, at_ms: int, generation: int) -> bytes:

@@ -98,7 +98,8 @@ class WindowRouting:
         for counted in self.counted:
             window = counted.series.at(at_ms)
             if window is None:
-                to_ms, from_ms = min(to_ms, at_ms + 1), max(from_ms, at_ms)
+                gap_from_ms, gap_to_ms = counted.series.gap(at_ms)
+                from_ms, to_ms = max(from_ms, gap_from_ms), min(to_ms, gap_to_ms)
                 continue
             from_ms, to_ms = max(from_ms, window.start_ms), min(to_ms, window.end_ms)
             if window.start_ms < counted.opens_ms:

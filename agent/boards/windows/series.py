@@ -1,12 +1,14 @@
 """Series of windows: the bounds and ids of all windows of one name.
 
-A *series* is all windows of one name in one zone. Its windows follow each other without gap or
-overlap, each has an id, and the ids sort as text in the order of time, so that marks and keys can
-compare them without a definition. A window begins when its local time is *first reached or
-passed* (zones.py): a day whose midnight does not exist begins with the first instant of it, a day
-that does not exist has no window, and what the clock goes through again belongs to the window that
-had begun. Only hours are also cut where the offset from UTC changes inside one: the second of two
-equal hours is a window of its own, with its offset in its id.
+A *series* is all windows of one name in one zone. Its windows never overlap, and only repeating
+seasons (repeating.py) leave gaps. Each has an id, and the ids sort as text in the order of time,
+so that marks and keys can compare them without a definition.
+
+A window begins when its local time is *first reached or passed* (zones.py): a day whose midnight
+does not exist begins with the first instant of it, a day that does not exist has no window, and
+what the clock goes through again belongs to the window that had begun. Only hours are also cut
+where the offset from UTC changes inside one: the second of two equal hours is a window of its own,
+with its offset in its id.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ ALL_START_MS = 946_684_800_000
 ALL_END_MS = 2_934_835_200_000
 NEVER_MS = 2**63
 """When a window closes that never does."""
-
+PREVIOUS = "previous:"
+"""Before the name of a series that repeats, selects its latest window that has ended."""
 
 Weekday = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 WEEKDAYS: tuple[Weekday, ...] = get_args(Weekday)
@@ -64,10 +67,12 @@ class Series:
     keep_ms: it stays that long after it closed; None where it is not this that ends it.
     span_ms: no window is longer (of times since 1995).
     shape_parts: what the numbers in a window depend on: ("", start_ms, end_ms) for a season, and
-        (zone, first weekday with Monday as 0, reset hour) for a calendar.
+        (zone, first weekday with Monday as 0, reset hour) for a calendar. A repeating season has
+        its zone, interval and duration in place of the empty text.
     certify: whether it gets a certified final.
     certify_after_ms: how long after it closed a majority may certify it; None for never.
     endless: whether its only window never closes: it takes entries of all times.
+    repeats: whether it has more than one window.
 
     Equal by value. Shared by threads: all it changes is the memory of the last windows found.
     """
@@ -82,6 +87,7 @@ class Series:
     _last: Window = field(default=_NO_WINDOW, init=False, repr=False, compare=False)
     _other: Window = field(default=_NO_WINDOW, init=False, repr=False, compare=False)
     endless: ClassVar[bool] = False
+    repeats: ClassVar[bool] = True
 
     def closes_ms(self, window: Window) -> int:
         """When a window takes no more entries."""
@@ -112,9 +118,23 @@ class Series:
         raise NotImplementedError
 
     def named(self, text: str, now_ms: int) -> Window | None:
-        """The window of an id; by the series' name the one that is open now."""
+        """Resolve a window's ID, the series' name, or that name after `previous:`."""
+        if text == PREVIOUS + self.name:
+            return self.latest_ended(now_ms) if self.repeats else None
         # A season has its name as its id: it is found when it is over, too.
-        return (self.at(now_ms) if text == self.name else None) or self.window(text)
+        return (self.current(now_ms) if text == self.name else None) or self.window(text)
+
+    def current(self, now_ms: int) -> Window | None:
+        """The window that the series' name selects."""
+        return self.at(now_ms)
+
+    def upcoming(self, ms: int) -> Window | None:
+        """The window at a time, or else the next one."""
+        return self.at(ms)
+
+    def gap(self, ms: int) -> tuple[int, int]:
+        """For a time without a window, a half-open range around it that has none either."""
+        return ms, ms + 1
 
     def _find(self, ms: int) -> Window | None:
         """The window at a time in the years 1 to 4199."""
@@ -125,13 +145,17 @@ class Series:
         return self._find(window.end_ms) if window.end_ms <= TIME_MS_MAX else None
 
     def before(self, window: Window) -> Window | None:
-        """The window that ends where this one starts; None before the first one."""
+        """The preceding window; None before the first one."""
         return self._find(window.start_ms - 1) if window.start_ms > TIME_MS_MIN else None
 
     def latest_closed(self, now_ms: int) -> Window | None:
         """The newest window that takes no more entries at `now_ms`; None where none has closed."""
-        open_window = self.at(now_ms - self.grace_ms)
-        return None if open_window is None else self.before(open_window)
+        return self.latest_ended(now_ms - self.grace_ms)
+
+    def latest_ended(self, ms: int) -> Window | None:
+        """The newest window that has ended by a time, even if it is in its grace period."""
+        window = self.at(ms)
+        return None if window is None else self.before(window)
 
     def recent(self, now_ms: int, count: int) -> list[Window]:
         """The newest `count` windows up to the one at `now_ms`, oldest first."""
@@ -148,6 +172,7 @@ class Endless(Series):
 
     __slots__ = ()
     endless = True
+    repeats = False
 
     def closes_ms(self, window: Window) -> int:  # noqa: ARG002 - for every series
         """After all times."""
@@ -169,10 +194,12 @@ class Season(Series):
     """A season: one window whose bounds the board's owner sets."""
 
     __slots__ = ()
+    repeats = False
 
     def fixed_options(self) -> dict[str, object]:
-        """The season's bounds."""
-        return {"start, end": f"{rfc3339(self._only.start_ms)} to {rfc3339(self._only.end_ms)}"}
+        """The season's bounds. `every` comes first: a repeating season has other options."""
+        bounds = f"{rfc3339(self._only.start_ms)} to {rfc3339(self._only.end_ms)}"
+        return {"every": None, "start, end": bounds}
 
     @property
     def _only(self) -> Window:
@@ -183,9 +210,13 @@ class Season(Series):
         """The one window, by its id."""
         return self._only if id == self.name else None
 
-    def latest_closed(self, now_ms: int) -> Window | None:
-        """The season once it has closed."""
-        return self._only if self.closes_ms(self._only) <= now_ms else None
+    def upcoming(self, ms: int) -> Window | None:
+        """The season until it has ended."""
+        return self._only if ms < self._only.end_ms else None
+
+    def latest_ended(self, ms: int) -> Window | None:
+        """The season once it has ended."""
+        return self._only if self._only.end_ms <= ms else None
 
     def _find(self, ms: int) -> Window | None:
         return self._only if self._only.start_ms <= ms < self._only.end_ms else None

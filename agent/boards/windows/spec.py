@@ -13,6 +13,7 @@ from typing import Annotated
 
 import msgspec
 
+from agent.boards.windows.repeating import RepeatingSeason, Schedule
 from agent.boards.windows.series import (
     ENDLESS,
     SPAN_MS,
@@ -22,7 +23,7 @@ from agent.boards.windows.series import (
     Series,
     Weekday,
 )
-from agent.boards.windows.zones import DAY_MS, HOUR_MS, is_zone
+from agent.boards.windows.zones import DAY_MS, HOUR_MS, is_zone, zone_of
 from agent.entry import Whole, rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange
 from agent.limits import TIME_MS_MAX
@@ -37,6 +38,10 @@ _WHOLE_MS = re.compile(r"[^.]*(\.[0-9]{1,3}0*)?[^.0-9][^.]*")
 _GRACE_MS, _GRACE_MS_MAX = 600_000, 7 * DAY_MS
 _KEEP_MS_MIN, _KEEP_MS_MAX = 1_000, 3_660 * DAY_MS
 _CERTIFY_AFTER_MS_MAX = 366 * DAY_MS
+_EVERY_MS_MIN, _EVERY_MS_MAX = 1_000, 366 * DAY_MS
+_KEPT_PERIODS = 8  # the default `keep` of a repeating season
+_OCCURRENCES_MAX = 5_000  # open or retained at once: each is a sorted set and in the window index
+_CLOCK_CHANGE_MS = SPAN_MS["day"] - DAY_MS
 _KEEP_MS = {"hour": 2, "day": 8, "week": 35, "month": 400, "year": 400, "season": 400}
 _KEEP_MS = {kind: days * DAY_MS for kind, days in _KEEP_MS.items()}
 
@@ -51,15 +56,19 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
 
     name: `all`, `hour`, `day`, `week`, `month`, `year`, `season:NAME`, or sliding: `last:7d`,
         `last:24h`.
-    zone: the IANA time zone for the boundaries of hours, days, weeks, months and years.
+    zone: the IANA time zone for the boundaries of hours, days, weeks, months, years and repeating
+        seasons.
     grace: how long after its end a window accepts late entries; 10 minutes by default.
     keep: how long it is retained after that; the default depends on the kind of window.
-    start, end: the bounds of a season in RFC 3339; the end is exclusive.
+    start, end: the bounds of a season in RFC 3339; the end is exclusive. With `every`, they bound
+        all occurrences together, and `end` is optional.
     certify: whether it gets certified final standings; not for `all` and sliding windows.
     week_start: the first day of a `week`; Monday by default.
     reset_hour: the local hour at which a day, week, month or year starts; midnight by default.
     certify_after: how long after it closes a majority of agents certifies it without the
         unreachable ones; by default, certification waits for every agent.
+    every: repeats a season at this interval, in the wall-clock time of its zone.
+    duration: the length of each occurrence; by default it lasts until the next one.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -72,6 +81,8 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     week_start: Weekday | None = None
     reset_hour: Annotated[Whole, msgspec.Meta(ge=0, le=23)] | None = None
     certify_after: Duration | None = None
+    every: Duration | None = None
+    duration: Duration | None = None
 
     @property
     def slides(self) -> bool:
@@ -112,9 +123,11 @@ def is_sliding(name: str) -> bool:
 def name_of_id(id: str) -> str:  # noqa: A002 - it is what everyone calls it
     """The name of a window's series, by the window's id.
 
-    Seasons and sliding windows are their own series.
+    Sliding windows and seasons that do not repeat are their own series.
     """
-    if id.startswith(("season:", "last:")):
+    if id.startswith("season:"):
+        return ":".join(id.split(":", 2)[:2])
+    if id.startswith("last:"):
         return id
     return id.partition(":")[0]
 
@@ -126,7 +139,8 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         Malformed: a field is outside its form, or does not go with this window; it is named.
     """
     kind = _kind_of(spec.name, field)
-    if kind in SPAN_MS or kind == "last":
+    every, duration = _repetition(spec, kind, field)
+    if kind in SPAN_MS or kind == "last" or every:
         if not is_zone(spec.zone):
             raise Malformed(
                 f"{field}.zone: {spec.zone[:80]!r} is not a time zone of the IANA database",
@@ -135,7 +149,8 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     elif spec.zone != "UTC":
         raise Malformed(
             f"{field}.zone: not allowed for {spec.name!r}",
-            hint="hours, days, weeks, months, years and sliding windows have a zone",
+            hint="hours, days, weeks, months, years, sliding windows and seasons with `every` have"
+            " a zone",
         )
     for name, value in (("grace", spec.grace), ("keep", spec.keep)):
         if value is not None and kind in ("all", "last"):
@@ -144,9 +159,9 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     if not spec.certify and kind in ("all", "last"):
         raise Malformed(f"{field}.certify: not allowed for {spec.name!r}", hint="it never closes")
     grace = _duration(spec.grace, _GRACE_MS, 0, _GRACE_MS_MAX, f"{field}.grace")
-    keep = _duration(spec.keep, _KEEP_MS.get(kind, 0), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
+    keep = _duration(spec.keep, _default_keep_ms(spec), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
     start, end = _bounds(spec, field, kind == "season")
-    return WindowSpec(
+    normal = WindowSpec(
         spec.name,
         spec.zone,
         grace,
@@ -156,7 +171,54 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         spec.certify,
         *_calendar_options(spec, kind, field),
         _certify_after(spec, f"{field}.certify_after"),
+        every,
+        duration,
     )
+    if every:
+        _check_schedule(normal, field)
+    return normal
+
+
+def _repetition(spec: WindowSpec, kind: str, field: str) -> tuple[str | None, str | None]:
+    """The normal form of `every` and `duration`."""
+    if spec.every is None:
+        if spec.duration is not None:
+            hint = "a season that does not repeat has an `end` instead"
+            raise Malformed(f"{field}.duration: requires `every`", hint=hint)
+        return None, None
+    if kind != "season":
+        raise Malformed(f"{field}.every: only allowed for a season, not {spec.name!r}")
+    every_ms = parse_duration(spec.every, f"{field}.every")
+    if not _EVERY_MS_MIN <= every_ms <= _EVERY_MS_MAX:
+        bounds = f"{duration_text(_EVERY_MS_MIN)}..{duration_text(_EVERY_MS_MAX)}"
+        raise Malformed(f"{field}.every: {spec.every} is outside {bounds}")
+    duration = _duration(spec.duration, every_ms, _EVERY_MS_MIN, every_ms, f"{field}.duration")
+    return duration_text(every_ms), duration
+
+
+def _check_schedule(spec: WindowSpec, field: str) -> None:
+    """Check the options of a repeating season against each other."""
+    series, start_ms = series_of(spec), _time(spec.start, f"{field}.start")
+    if start_ms < 0:
+        raise Malformed(f"{field}.start: a repeating season cannot start before 1970")
+    first = series.at(start_ms)
+    if first is None or first.start_ms != start_ms:
+        raise Malformed(
+            f"{field}.start: its local time occurs twice in {spec.zone}, and this is the second",
+            hint="use the first, or a time outside the repeated hour",
+        )
+    if series.after(first) is None:
+        raise Malformed(
+            f"{field}.end: the season would end before its second occurrence",
+            hint="`duration` sets the length of each occurrence; omit `end` to repeat indefinitely",
+        )
+    count = (series.grace_ms + _keep_ms(spec)) // parse_duration(str(spec.every), "every")
+    if count > _OCCURRENCES_MAX:
+        raise Malformed(
+            f"{field}.keep: `grace` and `keep` would retain {count} occurrences; the maximum is"
+            f" {_OCCURRENCES_MAX}",
+            hint="final standings remain available after `keep`",
+        )
 
 
 def _certify_after(spec: WindowSpec, field: str) -> str | None:
@@ -220,7 +282,7 @@ def _duration(text: str | None, default: int, least: int, most: int, field: str)
 
 
 def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str | None]:
-    """The normal form of start and end: both of a season, neither of any other window."""
+    """The normal form of start and end, which only seasons have."""
     if not season:
         for name, value in (("start", spec.start), ("end", spec.end)):
             if value is not None:
@@ -229,7 +291,10 @@ def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str
                     hint="only a season has a start and an end",
                 )
         return None, None
-    start_ms, end_ms = _time(spec.start, f"{field}.start"), _time(spec.end, f"{field}.end")
+    start_ms = _time(spec.start, f"{field}.start")
+    if spec.every and spec.end is None:
+        return rfc3339(start_ms), None
+    end_ms = _time(spec.end, f"{field}.end")
     if end_ms <= start_ms:
         raise Malformed(
             f"{field}.end: {rfc3339(end_ms)} is not after {field}.start, {rfc3339(start_ms)}",
@@ -241,7 +306,9 @@ def _bounds(spec: WindowSpec, field: str, season: bool) -> tuple[str | None, str
 def _time(text: str | None, field: str) -> int:
     hint = "RFC 3339 with an offset, for example 2026-11-30T13:00:00Z"
     if text is None:
-        raise Malformed(f"{field}: missing; a season requires a start and an end", hint=hint)
+        raise Malformed(
+            f"{field}: missing; a season requires `start`, and `end` or `every`", hint=hint
+        )
     try:
         # The greatest time as the clock's: a season may begin at any time.
         ms = time_ms(text, TIME_MS_MAX, field)
@@ -266,13 +333,37 @@ def series_of(spec: WindowSpec) -> Series:
         return Calendar(
             spec.name, grace_ms, keep_ms, SPAN_MS[spec.name], parts, spec.certify, after_ms
         )
-    start_ms, end_ms = _time(spec.start, "start"), _time(spec.end, "end")
+    start_ms = _time(spec.start, "start")
+    end_ms = _time(spec.end, "end") if spec.end else TIME_MS_MAX + 1
+    if spec.every:
+        every_ms = parse_duration(spec.every, "every")
+        duration_ms = parse_duration(spec.duration or spec.every, "duration")
+        origin_ms = start_ms + zone_of(spec.zone).offset_ms(start_ms)
+        fixed = ("every", "duration", "start", "end", "zone")
+        return RepeatingSeason(
+            spec.name,
+            grace_ms,
+            keep_ms,
+            duration_ms + _CLOCK_CHANGE_MS,
+            (f"{spec.zone} {every_ms} {duration_ms}", start_ms, end_ms),
+            spec.certify,
+            after_ms,
+            schedule=Schedule(spec.zone, origin_ms, every_ms, duration_ms, end_ms),
+            options={name: getattr(spec, name) for name in fixed},
+        )
     bounds = ("", start_ms, end_ms)
     return Season(spec.name, grace_ms, keep_ms, end_ms - start_ms, bounds, spec.certify, after_ms)
 
 
 def _keep_ms(spec: WindowSpec) -> int:
-    return parse_duration(spec.keep, "keep") if spec.keep else _KEEP_MS[spec.name.partition(":")[0]]
+    return parse_duration(spec.keep, "keep") if spec.keep else _default_keep_ms(spec)
+
+
+def _default_keep_ms(spec: WindowSpec) -> int:
+    if spec.every is None:
+        return _KEEP_MS.get(spec.name.partition(":")[0], 0)
+    periods_ms = _KEPT_PERIODS * parse_duration(spec.every, "every")
+    return min(max(periods_ms, HOUR_MS), _KEEP_MS["season"])
 
 
 def buckets_of(spec: WindowSpec) -> tuple[WindowSpec, int]:

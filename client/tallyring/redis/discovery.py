@@ -11,22 +11,26 @@ from tallyring.redis.connection import Connection
 from tallyring.redis.layout import Topology, error, index_key, watermark_key
 
 CACHE_S = 1.0
+PREVIOUS = "previous:"
 _SCRIPT = """
 return {redis.call('HMGET', KEYS[1], 'ring', 'region', 'code'), redis.call('GET', KEYS[2])}
 """
 
 
 class BoardIndex(NamedTuple):
-    """A board's window index. `open` maps each name to window IDs and their ends, in order."""
+    """A board's window index; see docs/reference/redis.md. Older agents omit `previous`."""
 
     topology: Topology
     default: str
     open: dict[str, dict[str, int]]
     estimated: bool
     rounded: bool
+    previous: dict[str, dict[str, tuple[int, int]]] | None
 
     def resolve(self, name: str, now_ms: int) -> str:
         """Convert a window name to the current ID. Any other text is assumed to be an ID."""
+        if name.startswith(PREVIOUS):
+            return self._previous(name.removeprefix(PREVIOUS), now_ms)
         if name not in self.open:
             return name
         for window, end_ms in self.open[name].items():
@@ -34,6 +38,16 @@ class BoardIndex(NamedTuple):
                 return window
         hint = "check that the agent is running and that its clock agrees with this one"
         raise error("too_stale", 503, f"Redis lacks the current {name!r} window", hint=hint)
+
+    def _previous(self, name: str, now_ms: int) -> str:
+        if self.previous is None:
+            hint = "upgrade this region's agents, or use the window's ID"
+            raise error("unknown_window", 404, "Redis does not list previous windows", hint=hint)
+        for window, (from_ms, until_ms) in self.previous.get(name, {}).items():
+            if from_ms <= now_ms < until_ms:
+                return window
+        self.resolve(name, now_ms)  # raises if the index is outdated
+        raise error("unknown_window", 404, f"Redis has no previous {name!r} window")
 
 
 class Discovery:
@@ -67,6 +81,6 @@ class Discovery:
             hint = "if the board exists, upgrade this region's agents or rebuild its ranks"
             raise error("unknown_board", 404, f"Redis has no board {board!r}", hint=hint)
         fields = json.loads(text)
-        index = BoardIndex(topology, *(fields[name] for name in BoardIndex._fields[1:]))
+        index = BoardIndex(topology, *(fields.get(name) for name in BoardIndex._fields[1:]))
         self._cache[board] = (monotonic() + CACHE_S, index)
         return index
