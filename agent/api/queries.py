@@ -12,8 +12,8 @@ from agent.region.consistency import is_position
 WINDOW = Query(
     "window",
     "string",
-    "Window ID, or a window name to select its current period. Defaults to the board's first"
-    " window.",
+    "Window ID, a window name for its current period, or `previous:NAME` for the latest one that"
+    " has ended. Defaults to the board's first window.",
 )
 OFFSET = Query("offset", "integer", "Number of items to skip.", 0)
 LIMIT = Query(

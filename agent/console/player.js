@@ -52,7 +52,7 @@ function BanWords({ board, until, reason, by, at }) {
 async function loadProfile(member, isAdmin, position) {
   const boards = await allBoards();
   const reads = boards
-    .flatMap(({ board, windows }) => windows.map((its) => ({ board, window: its.window, member })))
+    .flatMap(({ board, windows }) => windows.map((its) => ({ board, window: its.window ?? its.name, member })))
     .slice(0, READS_MAX);
   const ranks = [];
   for (let start = 0; start < reads.length; start += READS) {
@@ -201,7 +201,7 @@ function OnBoard({ board, name, ranks, change }) {
       ${windowWords(its.window)}: <b>${number(its.rank)}</b> of ${number(its.total)}</span>`)}`;
   const keepsResults = board.definition.results === "keep";
   return html`<${Card} title=${title}>
-    ${board.windows.map(({ window }) => html`
+    ${board.windows.map((its) => its.window ?? its.name).map((window) => html`
       <${Why} key=${window} board=${board} window=${window} name=${name} ranks=${ranks} />`)}
     ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}
     ${keepsResults && html`<${Results} board=${board.board} name=${name} change=${change} />`}

@@ -82,7 +82,7 @@ class Region:
             if placed.window.start_ms <= self.board_now_ms() < placed.window.end_ms:
                 return placed
         placed = window_of(self, state, board, text)
-        if not placed.slides:
+        if not placed.slides and self.board_now_ms() < placed.window.end_ms:
             self.windows[name, text] = (board, placed)
         return placed
 

@@ -66,6 +66,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.COLUMNS, definition.columns),
         (features.BEST_OF, definition.best_of),
         (features.ADD_RANGE, definition.add),
+        (features.SCHEDULES, any(spec.every for spec in definition.windows)),
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
     ):

@@ -20,6 +20,7 @@ LARGE_MODERATION = "large_moderation"  # over 200,000 erasures or active bans
 SHARD_FINALS = "shard_finals"  # empty shards close windows; overrides list shard versions
 DEADLINES = "deadlines"  # `certify_after`, and frozen marks that are votes
 ADD_RANGE = "add_range"  # the board option `add`
+SCHEDULES = "schedules"  # seasons with `every`
 
 FEATURES = frozenset(
     {
@@ -36,5 +37,6 @@ FEATURES = frozenset(
         SHARD_FINALS,
         DEADLINES,
         ADD_RANGE,
+        SCHEDULES,
     }
 )

@@ -62,8 +62,8 @@ Ack: TypeAlias = Literal["local", "replicated"]
 class AsyncClient:
     """Asyncio client. Use it with `async with`, or call `close` when finished.
 
-    Reads accept `window`, a name (`day` means the current day) or an ID, and default to the
-    board's first window. Pass a write's result as `after` to read your own write.
+    Reads accept `window`, a name (`day` means the current day), `previous:day` or an ID, and
+    default to the board's first window. Pass a write's result as `after` to read your own write.
 
     Args:
         urls: agent URLs, nearest first. The client fails over in this order and returns to the

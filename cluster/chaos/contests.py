@@ -14,6 +14,7 @@ from typing import Any
 
 import aiohttp
 
+from cluster.chaos import schedules
 from cluster.chaos.clients import REQUEST_S, request
 from cluster.chaos.finals_judge import Contest, Played, Served
 from cluster.chaos.ledger import Ledger, Outcome
@@ -65,6 +66,8 @@ class Contests:
         if outcome is Outcome.REFUSED:
             return
         self.all.append(contest)
+        if decoys := schedules.decoys(contest, SCORE_MAX):
+            await request(session, "POST", f"{url}/entries?partial=true", {"entries": decoys})
         await asyncio.gather(
             *(
                 self._enter(session, contest, f"p{number}-{index}", chance.choice(players), chance)
@@ -143,6 +146,8 @@ def _draw(number: int, chance: Random) -> Contest:
     start_ms = round((time.time() + chance.uniform(*LEAD_S)) * 1000)
     end_ms = start_ms + SEASON_MS
     window = Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms)
+    if number % 3 == 2:
+        window = schedules.occurrence(start_ms)
     return Contest(spec, window, has_deadline=number % 2 == 1)
 
 
@@ -154,14 +159,14 @@ def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
     season = {"name": SEASON, "start": start, "end": end, "grace": "0s"}
     if contest.has_deadline:
         season["certify_after"] = "0s"
-    return spec.document() | {"windows": [season]}
+    return schedules.repeating(contest, spec.document() | {"windows": [season]}, SCORE_MAX)
 
 
 async def _read(
     session: aiohttp.ClientSession, contest: Contest, agent: str, url: str, query: str
 ) -> Served | None:
     """Request final standings and record them; None if they are not served."""
-    path = f"/v1/boards/{contest.spec.name}/windows/{SEASON}/final?{query}"
+    path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/final?{query}"
     try:
         async with session.get(url + path) as response:
             if response.status != 200:

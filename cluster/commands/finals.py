@@ -83,6 +83,9 @@ def show(
     path = _path(board, window, "final")
     query = {"generation": generation, "version": version}
     if output is not None:
+        if window.startswith("previous:"):  # a resumed export is compared by its window's ID
+            window = api.get(path, **query, limit=1)["window"]
+            path = _path(board, window, "final")
         _export(api, path, query, output, {"board": board, "window": window, **query})
         return
     answer = api.get(path, **query, offset=offset, limit=limit)

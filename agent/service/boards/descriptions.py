@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.add_range import AddRange
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
+from agent.boards.rules.add_range import AddRange
 from agent.boards.score_format import Column
 from agent.boards.windows.series import Weekday
 from agent.boards.windows.spec import WindowSpec, duration_text, series_of
@@ -21,8 +21,8 @@ class FullWindow(msgspec.Struct):
     """A window definition with defaults applied. Fields that do not apply are null.
 
     `certify` is present for windows that end, and enables certified final standings. `week_start`
-    and `reset_hour` are present unless they are Monday and midnight, and `certify_after` if it is
-    set.
+    and `reset_hour` are present unless they are Monday and midnight, and `certify_after`, `every`
+    and `duration` if they are set.
     """
 
     name: str
@@ -35,6 +35,8 @@ class FullWindow(msgspec.Struct):
     week_start: Weekday | UnsetType = UNSET
     reset_hour: int | UnsetType = UNSET
     certify_after: str | UnsetType = UNSET
+    every: str | UnsetType = UNSET
+    duration: str | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -72,7 +74,7 @@ class WindowOfBoard(msgspec.Struct):
     set's meta hash, which is lower if totals have outgrown the score range.
 
     `window`, `start` and `end` describe the open period and are null if none is open. `next_reset`
-    is when the next period opens or the last one ends. For `all`, the three times are null.
+    is when that period ends, or else when the next one opens. For `all`, the three times are null.
     """
 
     name: str
@@ -195,6 +197,8 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         spec.week_start or UNSET,
         spec.reset_hour or UNSET,
         spec.certify_after or UNSET,
+        spec.every or UNSET,
+        spec.duration or UNSET,
     )
 
 
@@ -208,6 +212,9 @@ def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:
             next_ms = next((ms for ms in (window.start_ms, window.end_ms) if ms > now_ms), None)
         if placed.ends:  # there are seasons before their beginning and after their end
             is_open = placed.counted.opens_ms <= window.start_ms <= now_ms < window.end_ms
+            if not is_open and window.start_ms <= now_ms and placed.counted.series.repeats:
+                following = placed.counted.series.after(window)
+                next_ms = None if following is None else following.start_ms
         has_end = is_open and next_ms is not None
         windows.append(
             WindowOfBoard(

@@ -158,7 +158,8 @@ class AsyncReader:
             read = MergedRead(self._shards, target)
             ranking = await query(read)
             # A named window without keys is empty, but only a fresh index proves that it exists.
-            if read.encoding is None and (name not in index.open or index is cached):
+            is_named = name in index.open or name != target.window
+            if read.encoding is None and (not is_named or index is cached):
                 hint = f"its windows: {', '.join(index.open)}"
                 raise error("unknown_window", 404, f"Redis has no {target}", hint=hint)
             return index, read, ranking
