@@ -239,6 +239,10 @@ class _Outcome:
         if set(note.late) != late:
             self.problems.append(f"{figure} is late in {note.late}, not in {sorted(late)}")
         self._seen["late entry"] += bool(late)
+        if any(spec.every for spec in definition.windows):
+            frames = plain.frames(definition, self._batch.at_ms(figure))
+            in_season = any(frame.id.startswith("season:") for frame in frames)
+            self._seen["entry in an occurrence" if in_season else "entry in a gap"] += 1
         self._seen["entry with decimals"] += bool(definition.decimals)
         self._seen["entry with columns"] += bool(definition.columns)
         for window, space in expected.items():

@@ -1,0 +1,31 @@
+"""The simulator covers repeating seasons and `add` ranges, and its oracle detects faults."""
+
+from agent.boards.rules.add_range import AddLimits
+from agent.boards.windows.repeating import RepeatingSeason
+from cluster.simulator import simulate
+
+WORKLOADS = {"entry in an occurrence", "entry in a gap", "entry outside the add range"}
+
+
+def reports():
+    return (simulate(seed, theme="windows") for seed in range(20))
+
+
+def test_workloads_occur():
+    missing = set(WORKLOADS)
+    for report in reports():
+        assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+        missing -= set(report.faults)
+        if not missing:
+            break
+    assert not missing
+
+
+def test_entry_counted_in_a_gap_is_detected(monkeypatch):
+    monkeypatch.setattr(RepeatingSeason, "_find", RepeatingSeason._latest_started)
+    assert any("season:cup" in str(report.problems) for report in reports())
+
+
+def test_ignored_add_range_is_detected(monkeypatch):
+    monkeypatch.setattr(AddLimits, "check", lambda *_: None)
+    assert any("in spite of ['out_of_range']" in str(report.problems) for report in reports())
