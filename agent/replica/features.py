@@ -22,6 +22,8 @@ DEADLINES = "deadlines"  # `certify_after`, and frozen marks that are votes
 GROUPS = "groups"  # groupings and divisions
 REWARDS = "rewards"  # bands
 PROFILES = "profiles"  # the space `~profiles`: its erasure, its split and its larger bodies
+ADD_RANGE = "add_range"  # the board option `add`
+SCHEDULES = "schedules"  # seasons with `every`
 
 FEATURES = frozenset(
     {
@@ -40,5 +42,7 @@ FEATURES = frozenset(
         GROUPS,
         REWARDS,
         PROFILES,
+        ADD_RANGE,
+        SCHEDULES,
     }
 )

@@ -176,6 +176,8 @@ class Window(TypedDict, total=False):
     keep: str | None
     start: str | None
     end: str | None
+    every: str | None
+    duration: str | None
     certify: bool
     certify_after: str | None
     reset_hour: int
@@ -202,6 +204,7 @@ class BoardOptions(TypedDict, total=False):
     ties: Literal["first", "last", "shared", "member"] | None
     windows: Sequence[str | Window]
     score: Mapping[Literal["min", "max"], Value] | None
+    add: Mapping[Literal["min", "max"], Value] | None
     rate: Mapping[Literal["per_member", "per_s"], int] | None
     results: Literal["keep"] | None
     key_retention: str | None

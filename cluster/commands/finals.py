@@ -93,6 +93,9 @@ def show(  # noqa: PLR0913, PLR0917 -- one per option
     if output is not None:
         if member is not None or group is not None:
             raise click.UsageError("--output exports all rows; omit --member and --group")
+        if window.startswith("previous:"):  # a resumed export is compared by its window's ID
+            window = api.get(path, **query, limit=1)["window"]
+            path = _path(board, window, "final")
         _export(api, path, query, output, {"board": board, "window": window, **query})
         return
     if member is not None:

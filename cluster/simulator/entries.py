@@ -7,12 +7,15 @@ other content.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
+from itertools import cycle
 from random import Random
 
 from msgspec.structs import replace as replace_spec
 
 from agent.boards.definition import Definition
+from agent.boards.rules.add_range import AddRange
 from agent.boards.score_format import Column
 from agent.boards.windows.spec import WindowSpec
 from cluster.simulator import events as ev
@@ -29,6 +32,9 @@ _HOURS = (
     WindowSpec("hour", grace="10m", keep="6h"),
 )
 _DAYS = (WindowSpec("day", grace="0s", keep="1h"), WindowSpec("day", grace="1h", keep="6h"))
+
+# An occurrence ends as the run begins, on the hour.
+_CUP = WindowSpec("season:cup", start="2027-01-15T05:30:00.000Z", every="1h", duration="30m")
 
 _KEYED = tuple(
     Definition(rule="sum", key_retention=retention, windows=windows)
@@ -47,7 +53,11 @@ _WINDOWED = tuple(
     for hour in _HOURS
     for rest in (
         (),
-        *((replace_spec(day, certify=False),) for day in _DAYS),
+        (replace_spec(_DAYS[0], certify=False),),
+        (
+            replace_spec(_DAYS[1], certify=False),
+            replace_spec(_CUP, grace=hour.grace, keep=hour.keep, certify=False),
+        ),
         (ALL,),
     )
 )
@@ -67,6 +77,12 @@ def _in_each_series(definition: Definition) -> tuple[Definition, ...]:
     return tuple(replace_spec(definition, windows=windows) for windows in _SERIES)
 
 
+def _partly_limited(definitions: Iterable[Definition]) -> tuple[Definition, ...]:
+    """Limit `add` in every other definition, so that regions disagree and retries meet changes."""
+    limits = cycle((None, AddRange(-2, 3)))
+    return tuple(replace_spec(definition, add=next(limits)) for definition in definitions)
+
+
 def _keeping_results(definition: Definition) -> tuple[Definition, ...]:
     series = ((DAY,), (DAY, HOUR))
     return tuple(replace_spec(definition, results="keep", windows=windows) for windows in series)
@@ -75,7 +91,7 @@ def _keeping_results(definition: Definition) -> tuple[Definition, ...]:
 THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     "keyed": {"clicks": _KEYED, "wins": _KEYED},
     "windows": {
-        "clicks": tuple(
+        "clicks": _partly_limited(
             Definition(rule="sum", windows=windows, key_retention="10m") for windows in _WINDOWED
         ),
         "laps": tuple(
@@ -105,7 +121,7 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     },
     "means": {
         "laps": tuple(replace_spec(spec, rule="mean", min_entries=3) for spec in _KEYED),
-        "laps-1": tuple(replace_spec(spec, rule="mean") for spec in _KEYED),
+        "laps-1": _partly_limited(replace_spec(spec, rule="mean") for spec in _KEYED),
         "runs": (
             Definition(rule="mean", results="keep", min_entries=2, windows=(DAY,)),
             Definition(rule="mean", results="keep", min_entries=2, windows=(DAY, HOUR)),
@@ -133,7 +149,12 @@ THEME_BOARDS: dict[str, dict[str, tuple[Definition, ...]]] = {
     # The run begins with the hour: that of before closes while it lasts.
     "finals": {
         "laps": tuple(
-            Definition(rule="best", order="low", windows=(ALL, hour)) for hour in _CLOSING
+            Definition(
+                rule="best",
+                order="low",
+                windows=(ALL, replace_spec(_CUP, grace=hour.grace, keep=hour.keep)),
+            )
+            for hour in _CLOSING
         ),
         "clicks": tuple(
             Definition(rule="sum", ties="shared", key_retention="10m", windows=(ALL, hour))
