@@ -127,7 +127,8 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
 
 async def _flush_and_certification(stack: AsyncExitStack, folder: Path, scale: Scale) -> _Load:
     """Wait for the flush that follows a minute of load, then close a window of all players."""
-    ring = await workload.start_ring(stack, folder, REGIONS[:1])
+    settings = {"keeping": {"clock_settle_s": 1.0}}  # else no window closes for ten minutes
+    ring = await workload.start_ring(stack, folder, REGIONS[:1], settings=settings)
     load = await _populated(ring, scale.mix_population, scale)
     agent, board = load.agent, f"{load.agent.url}/v1/boards/cup"
     end_ms = time.time_ns() // 1_000_000 - 60_000
