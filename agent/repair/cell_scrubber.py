@@ -40,6 +40,7 @@ from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
+from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -138,6 +139,7 @@ class CellScrubber:
         self._loop = BackgroundLoop("cell_scrubber", self._turn, retry_s=CHECK_S)
         self.cell_repair = CellRepair(peers, ranges, readers, self.recount_soon)
         self.counts = self.cell_repair.counts
+        self._pace = Pace()
         self._stopping = False
         # Times of the event loop's clock.
         self._pass_at = 0.0
@@ -175,7 +177,7 @@ class CellScrubber:
 
     async def pace(self, cells: int) -> None:
         """Rest after comparing cells for an operator who waits."""
-        await asyncio.sleep(max(cells, PAGE_COST_CELLS) / self._settings.fast_cells_per_s)
+        await self._pace.rest(max(cells, PAGE_COST_CELLS) / self._settings.fast_cells_per_s)
 
     # --- passes ----------------------------------------------------------------------------
 
@@ -306,12 +308,12 @@ class CellScrubber:
         Raises:
             StoreError: the file can't be read, or the agent is stopping.
         """
-        counting = await self.readers.read(Recounting)
+        counting, pace = await self.readers.read(Recounting), Pace()
         while not counting.done:
             if self._stopping:
                 raise StoreError("the agent is stopping")
             cells = await self.readers.read(counting.step)
-            await asyncio.sleep(cells / self._settings.fast_cells_per_s)
+            await pace.rest(cells / self._settings.fast_cells_per_s)
         self.counts.recounts += 1
         return counting.result
 

@@ -28,7 +28,7 @@ from agent.store.snapshot import SqliteSnapshot, intact_total
 from agent.store.tables import CELL_COLUMNS
 from agent.store.total_fold import Adding
 
-PAGE_CELLS = 2_000  # read at a time by a recount
+PAGE_CELLS = 500  # read at a time by a recount
 MEMBERS_MAX = 10_000  # corrected at a time; the next recount finds the others
 
 

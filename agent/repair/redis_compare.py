@@ -44,10 +44,12 @@ from agent.ranks.keys import (
     texts,
     watermark_in,
 )
+from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 TOP, SAMPLE = 100, 1_000  # the best and the random members of a sample
+PAGE = 200  # members compared in one step
 DIFFERENCES_MAX = 100  # listed; all are counted
 LOOKS_MAX = 5  # at a member that differs
 SETTLE_S = 10.0  # for the watermark to pass the state that was compared
@@ -133,7 +135,7 @@ class WindowComparer:
     Args:
         log: this agent's.
         page: how many cells, or members of Redis, are read at a time.
-        rest_s: after each page.
+        rest_s: the shortest rest after each page.
     """
 
     def __init__(
@@ -143,7 +145,7 @@ class WindowComparer:
         placed: BoardWindow,
         log: int,
         *,
-        page: int = 1_000,
+        page: int = PAGE,
         rest_s: float = 0.0,
     ) -> None:
         self._readers = readers
@@ -151,6 +153,7 @@ class WindowComparer:
         self._placed = placed
         self._page = page
         self._rest_s = rest_s
+        self._pace = Pace()
         self._log = log
         self._board = placed.board.name
         self._key = client.keys.board(self._board, placed.window.id)
@@ -165,12 +168,12 @@ class WindowComparer:
             members, after = await self._members_after(after, self._page)
             await self._compare(members, result)
             result.members += len(members)
-            await asyncio.sleep(self._rest_s)
+            await self._pace.rest(self._rest_s)
         cursor = -1
         while cursor != 0:
             cursor, members = await self._scan_redis(max(cursor, 0))
             await self._compare(members, result, unknown_only=True)
-            await asyncio.sleep(self._rest_s)
+            await self._pace.rest(self._rest_s)
         return await self._end(result)
 
     async def compare_sample(self, random: Random) -> Comparison:
@@ -187,7 +190,9 @@ class WindowComparer:
         # Members that Redis lacks are found only among those of SQLite.
         in_sqlite, _ = await self._members_after(random.choice([b"", *in_redis]), SAMPLE // 2)
         members = [*dict.fromkeys([*best, *in_redis, *in_sqlite[: SAMPLE // 2]])]
-        await self._compare(members, result)
+        for first in range(0, len(members), self._page):
+            await self._pace.rest()
+            await self._compare(members[first : first + self._page], result)
         result.members = len(members)
         result = await self._end(result)
         sizes = None if result.reason else await self._sizes()

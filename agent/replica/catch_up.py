@@ -17,6 +17,7 @@ from agent.replica.exchange import CHUNKS_MAX, Chunk, Reply, Request, contiguous
 
 LIVE_S = 5.0  # a log that was read to its head this recently was not interrupted
 STALL_S = 5.0  # without a shrinking backlog, before other peers are read too
+GROWING_S = 3.0  # without a shrinking backlog, before merging it stops yielding to requests
 SHORTER = 0.9  # backlogs that differ by less count as similar
 PACE_S = 10.0  # rates are averages over this time
 PACE_LEAST_S = 0.05
@@ -44,11 +45,13 @@ class Transfer:
     left: unread entries; None before the first chunk.
     done: entries read since the reader was last at the head.
     waits_for: the peer whose backlog is read first; empty if none.
+    is_urgent: the backlog has stopped shrinking, so the rest of it is merged at full speed.
     """
 
     left: int | None = None
     done: int = 0
     waits_for: str = ""
+    is_urgent: bool = False
     _head_s: float = -inf
     _began_s: float = inf  # of this backlog
     _reading_s: float = inf  # since when it is read without a pause
@@ -77,6 +80,7 @@ class Transfer:
         self._reading_s = min(self._reading_s, now_s)
         if left < self._least_left:
             self._least_left, self._shrank_s = left, now_s
+        self.is_urgent |= now_s - self._shrank_s > GROWING_S
 
     def interrupt(self) -> None:
         """Note a failed exchange: other peers need not wait for this one any longer."""
@@ -85,6 +89,7 @@ class Transfer:
 
     def _pause(self) -> None:
         self._samples.clear()
+        self.is_urgent = False
         self.waits_for, self._reading_s, self._shrank_s, self._least_left = "", inf, -inf, inf
 
     def rows_per_s(self, now_s: float) -> float:

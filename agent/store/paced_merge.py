@@ -1,0 +1,44 @@
+"""Commits a peer's chunk in slices while clients are active, so that requests run in between."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from agent.replica.operation import Merged
+from agent.replica.received import Merge
+from agent.store.commit_queue import CommitQueue
+from agent.store.pace import Pace, is_busy
+
+SLICE_ROWS = 64
+REST_TIMES_MAX = 1.5  # less than a scan's, because ranks are stale until a backlog is merged
+
+
+async def commit_merge(queue: CommitQueue, merge: Merge, *, paced: bool = True) -> bool:
+    """Commit a chunk; returns whether it was joined rather than ignored.
+
+    Only the last slice moves the cursor or claims the peer's vector. After a crash the whole chunk
+    is therefore read again, and joining its first rows twice changes nothing.
+
+    Raises:
+        Refused, Indefinite: as `CommitQueue.submit`.
+    """
+    chunk, pace = merge.chunk, Pace(times_max=REST_TIMES_MAX)
+    rows = chunk.rows
+    while paced and len(rows) > SLICE_ROWS and is_busy() and not _was_read(queue, merge):
+        first = replace(chunk, to=chunk.start, head=False, rows=rows[:SLICE_ROWS], times=None)
+        if not await _joined(queue, replace(merge, chunk=first)):
+            return False
+        rows = rows[SLICE_ROWS:]
+        await pace.rest()
+    return await _joined(queue, replace(merge, chunk=replace(chunk, rows=rows)))
+
+
+def _was_read(queue: CommitQueue, merge: Merge) -> bool:
+    """Whether the cursor has passed the chunk, because a backlog is both pushed and pulled."""
+    reading = queue.state.cursors.get(merge.chunk.log)
+    return reading is not None and reading.lsn >= merge.chunk.to
+
+
+async def _joined(queue: CommitQueue, merge: Merge) -> bool:
+    answer = (await queue.submit(merge)).answer
+    return isinstance(answer, Merged) and answer.joined

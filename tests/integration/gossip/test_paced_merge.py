@@ -1,0 +1,74 @@
+"""A busy agent commits a chunk in slices, with the same result as in one commit."""
+
+import pytest
+
+from agent.crdt.cell import Row
+from agent.errors import Unavailable
+from agent.replica.exchange import Chunk
+from agent.replica.received import Merge
+from agent.store import pace, paced_merge
+from agent.store.paced_merge import commit_merge
+from tests.integration.fixtures.gossip_rig import running, same_cells
+from tests.waiting import eventually
+
+LOG, INC = 8, 7
+ROWS = tuple(Row(b"s", b"m%d" % seq, b"~", 1, 0, b"", INC, seq) for seq in range(1, 6))
+MERGE = Merge("b", Chunk(LOG, 0, 5, True, ROWS), {INC: 5})
+
+
+@pytest.fixture(autouse=True)
+def busy(monkeypatch):
+    monkeypatch.setattr(pace.requests, "per_s", lambda _now_s: 1_000)
+    monkeypatch.setattr(paced_merge, "SLICE_ROWS", 2)
+
+
+def record_merges(monkeypatch, queue, fail_at=None):
+    sizes, submit = [], queue.submit
+
+    async def recording(operation):
+        if isinstance(operation, Merge):
+            sizes.append(len(operation.received))
+            if len(sizes) == fail_at:
+                raise Unavailable("busy", "the write queue is full")
+        return await submit(operation)
+
+    monkeypatch.setattr(queue, "submit", recording)
+    return sizes
+
+
+async def test_only_the_last_slice_moves_the_cursor_and_claims_the_vector(tmp_path, monkeypatch):
+    async with running(tmp_path, "a", calls=False) as agent:
+        queue, cells = agent.queue, agent.queue.cells
+        sizes = record_merges(monkeypatch, queue, fail_at=3)
+        with pytest.raises(Unavailable):
+            await commit_merge(queue, MERGE)
+        assert queue.cells == cells + 4
+        assert (queue.state.cursors[LOG].lsn, queue.state.vv.get(INC)) == (0, None)
+        assert await commit_merge(queue, MERGE)
+        assert queue.cells == cells + 5
+        assert (queue.state.cursors[LOG].lsn, queue.state.vv[INC]) == (5, 5)
+        assert await commit_merge(queue, MERGE)  # a duplicate is not sliced
+        assert sizes == [2, 2, 1, 2, 2, 1, 5]
+
+
+async def test_a_chunk_behind_a_gap_is_ignored_at_its_first_slice(tmp_path, monkeypatch):
+    async with running(tmp_path, "a", calls=False) as agent:
+        cells, sizes = agent.queue.cells, record_merges(monkeypatch, agent.queue)
+        assert not await commit_merge(agent.queue, Merge("b", Chunk(LOG, 3, 9, False, ROWS), None))
+        assert (agent.queue.cells, sizes) == (cells, [2])
+
+
+async def test_an_urgent_chunk_is_one_commit(tmp_path, monkeypatch):
+    async with running(tmp_path, "a", calls=False) as agent:
+        sizes = record_merges(monkeypatch, agent.queue)
+        assert await commit_merge(agent.queue, MERGE, paced=False)
+        assert sizes == [5]
+
+
+async def test_a_busy_agent_converges_with_its_peer(tmp_path):
+    async with running(tmp_path, "a") as a:
+        for number in range(20):
+            await a.add(f"m{number}", number + 1)
+        async with running(tmp_path, "b", seeds=[a.url]) as b:
+            await eventually(lambda: same_cells(a, b))
+            assert [await b.total(f"m{number}") for number in range(20)] == [*range(1, 21)]
