@@ -29,7 +29,6 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.finals.standings import (
     LateList,
     Ordered,
-    Pace,
     Summed,
     differences,
     entry_writers,
@@ -40,6 +39,7 @@ from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.finals import Held, chunk_of, final_in, hashes_of, held_late, held_of, rows_of
+from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

@@ -8,7 +8,6 @@ beside a large window.
 from __future__ import annotations
 
 import sqlite3
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
@@ -27,28 +26,13 @@ from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.replica.state import State
 from agent.store.reads import Snapshot
 
-PAGE_CELLS = 1_000
+PAGE_CELLS = 250
 LATE_SHOWN_MAX = 1_000
 WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of likes
 
 
-PACE_TIMES = 1.0  # after a page, a rest as long as so many times what it took
-PACE_MAX_S = 0.02
 Paced = Callable[[], None]
 """Called after each page."""
-
-
-class Pace:
-    """Pauses a scan between its pages, so that writes have half of the time."""
-
-    def __init__(self) -> None:
-        self._since = time.monotonic()
-
-    def __call__(self) -> None:
-        """Pause after a page."""
-        took = time.monotonic() - self._since
-        time.sleep(min(PACE_MAX_S, PACE_TIMES * took))
-        self._since = time.monotonic()
 
 
 def standings(

@@ -21,9 +21,9 @@ from agent.replica import exchange
 from agent.replica.admission import CopyRuns, Removed, check_process, consequence_of
 from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
 from agent.replica.exchange import Chunk, ChunkLimits, PeerView, Reply, Request
-from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.replica.ring_changes import RetireIncarnation
+from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
 
@@ -122,8 +122,7 @@ class ExchangeClient:
     ) -> None:
         """Commit chunks in order, one at a time, so that local writes get their turns between."""
         for merge in merges:
-            answer = (await self._peers.queue.submit(merge)).answer
-            if not (isinstance(answer, Merged) and answer.joined):
+            if not await commit_merge(self._peers.queue, merge, paced=not link.receiving.is_urgent):
                 return
             link.receiving.advance(merge.chunk, asyncio.get_running_loop().time(), waits_for)
             if merge.chunk.head and merge.vv is not None:

@@ -22,6 +22,7 @@ from agent.replica.admission import Callers, confirmation, is_copy
 from agent.replica.exchange import NO_BOOT, ChunkLimits
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Fence
+from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
 
@@ -140,7 +141,7 @@ class ExchangeServer:
         push = exchange.push_to_join(request, peers.me())
         if push is not None:
             vv = exchange.vector_of(request, view)
-            await peers.queue.submit(Merge(name, push, vv, peers.now_ms(), request.sender))
+            await commit_merge(peers.queue, Merge(name, push, vv, peers.now_ms(), request.sender))
         me, machine_ms = peers.me(), peers.clock.machine_ms()
         times, behind = peers.state.times_at(peers.now_ms()), peers.behind()
         dropping = peers.dropping()

@@ -26,6 +26,7 @@ from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.answers import WindowAnswer
 from agent.service.services import Services
 from agent.service.tokens import Access, Boards, Scope, Token
+from agent.store import pace
 
 
 class Request(msgspec.Struct, forbid_unknown_fields=True):
@@ -227,6 +228,7 @@ async def _execute(
     context: Context, action: Action[RequestT, ResultT], request: RequestT
 ) -> ResultT:
     """Run an action in this shard, with the checks that all actions share."""
+    pace.requests.count += 1
     services = context.services
     if action.load is not None:
         services.overload.check(action.load)

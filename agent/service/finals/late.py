@@ -13,7 +13,7 @@ from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate
 from agent.entry import Score
 from agent.errors import NotFound
-from agent.finals.standings import LATE_SHOWN_MAX, Pace
+from agent.finals.standings import LATE_SHOWN_MAX
 from agent.limits import PAGE_DEFAULT
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Coordinated, action, from_first_row, run_in
@@ -27,6 +27,7 @@ from agent.service.finals.lookup import (
 )
 from agent.service.finals.shards import finals_of_shards, whole_final
 from agent.store.finals import rows_of
+from agent.store.pace import Pace
 from agent.store.snapshot import SqliteSnapshot
 
 
