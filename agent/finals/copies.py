@@ -30,7 +30,6 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.finals.standings import (
     LateList,
     Ordered,
-    Pace,
     Summed,
     differences,
     entry_writers,
@@ -42,6 +41,7 @@ from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.final_copy import CopyReader
 from agent.store.finals import Held, chunk_of, final_in, hashes_of, held_late, held_of, rows_of
+from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
