@@ -17,9 +17,9 @@ import structlog
 from agent.background_loop import BackgroundLoop
 from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
 from agent.boards.windows.retention_marks import window_fields
-from agent.finals.standings import Pace
 from agent.store.final_index import IndexBuilder, store_entries
 from agent.store.finals import Held, chunk_of
+from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
