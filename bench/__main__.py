@@ -26,6 +26,7 @@ from bench.imports import imports
 from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
+from bench.profiles import profiles
 from bench.reads import reads
 from bench.replication import peer, regions
 from bench.scale import DAILY, FULL, QUICK, Scale
@@ -46,6 +47,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "catch-up": catch_up,
     "outage": outage,
     "reads": reads,
+    "profiles": profiles,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
 

@@ -46,7 +46,7 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         return list(zip(*rounds[1:], strict=True))
 
     with Clients() as clients:
-        async with _region(folder / "1", members, 1) as single:
+        async with filled_region(folder / "1", members, 1) as single:
             reference, name = (single, QUERIES["exact"]), "rank reads, 1 shard"
             if (source := scale.compare_with) is not None:
                 async with _baseline(folder / "baseline", source, members) as old:
@@ -60,7 +60,7 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                     queries = {mode: QUERIES[mode] for mode in aims}
                     queries |= {f"{m}, details=false": f"{QUERIES[m]}&details=false" for m in aims}
                     place, clustered = folder / f"{servers}-{shards}", servers == "Cluster"
-                    async with _region(place, members, shards, clustered=clustered) as agent:
+                    async with filled_region(place, members, shards, clustered=clustered) as agent:
                         one, *rates = await measure(
                             reference, *((agent, query) for query in queries.values())
                         )
@@ -80,9 +80,10 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 @asynccontextmanager
-async def _region(
+async def filled_region(
     folder: Path, members: int, shards: int, *, clustered: bool = False
 ) -> AsyncIterator[LocalAgent]:
+    """One region whose board BOARD has this many members."""
     async with AsyncExitStack() as stack:
         urls = {}
         if clustered:

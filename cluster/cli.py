@@ -15,6 +15,7 @@ COMMANDS = {
         "add": ("scores.add", "Add to a score on a 'sum', 'mean' or 'trend' board."),
         "score": ("scores.score", "Submit a member's score."),
         "counter": ("scores.counter", "Read or increment a counter."),
+        "profile": ("profiles.profile", "Set, show, import and export display names."),
     },
     "Read": {
         "top": ("scores.top", "Show a board's top-ranked members."),

@@ -40,11 +40,15 @@ async def page_or_export(call: Call) -> web.StreamResponse:
     fields["expected"] = header_tags(call.request, "If-Match")
     fields["cached"] = header_tags(call.request, "If-None-Match") or frozenset()
     if _is_export(call, fields.pop("format")):
+        if fields.pop("profiles"):
+            raise Malformed("profiles: not available in signed exports, which never change")
         export = await dispatch(call.services, call.caller, export_final, ExportFinal(**fields))
         headers = _headers(export.hash)
         if export.lines is not None:
             return await _stream(call, export.lines, headers)
     else:
+        if fields["profiles"]:  # a rename changes the page but not the hash
+            fields["cached"] = frozenset()
         final: FinalPage = await call.run(ShowFinal(**fields))
         headers = _headers(final.hash)
         if final.page is not None:

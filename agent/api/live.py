@@ -30,6 +30,7 @@ from agent.limits import LIVE_URL_S
 from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
 from agent.service.groups import ranks_within
+from agent.service.profile_rows import add_profiles
 from agent.service.ranks import find_window, page_answer
 from agent.service.services import Services
 from agent.service.tokens import Token
@@ -56,6 +57,7 @@ async def make_live_url(call: Call) -> LiveUrlAnswer:
     secret = call.services.peers.secrets.current()[0]
     given = {name: call.query[name] for name in ("limit", "window", "group")}
     query = {name: value for name, value in given.items() if value is not None}
+    query |= {"profiles": "true"} if call.query["profiles"] else {}
     proof = _proof(secret, call.caller, board, window, end_s, given["group"])
     query["token"] = f"{end_s}.{proof}"
     url = f"/v1/boards/{board}/live?{urlencode(query)}"
@@ -125,10 +127,14 @@ async def show_live(call: Call) -> web.StreamResponse:
     async def read_top() -> tuple[str, bytes]:
         now = services.window(name, window)
         page = await page_answer(services, now, limit, group)
+        if query["profiles"]:
+            await add_profiles(services, page)
         return _id_of(page, now.board.generation), encode(page, JSON)
 
     call.hold(live.streams, 1)
-    channel = live.join(name, window, limit, call.holder, services.projector, read_top, group)
+    channel = live.join(
+        (name, window, limit, group, query["profiles"]), call.holder, services.projector, read_top
+    )
     try:
         await response.prepare(request)
         await send(response, f"retry: {RETRY_MS}\n\n".encode(), DRAIN_S)

@@ -27,6 +27,8 @@ READ_UNDER_LOAD_EVERY_S = 5.0
 POLL_EVERY_S = 1.0  # where other processes project as well, which do not notify this one
 IDLE_READ_EVERY_S = 15.0  # where nothing changes
 
+Key: TypeAlias = tuple[object, ...]
+"""What selects a top: its board, window, limit and options."""
 ReadTop: TypeAlias = Callable[[], Awaitable[tuple[str, bytes]]]
 
 
@@ -40,10 +42,7 @@ class Channel:
     caller: the first listener's, whose share of the tops it uses.
     """
 
-    board: str
-    window: str | None
-    limit: int
-    group: str | None
+    key: Key
     caller: str
     listeners: int = 0
     id: str = ""
@@ -87,7 +86,7 @@ class Live:
     def __init__(self, overload: Overload, shards: int = 1) -> None:
         self._overload = overload
         self._shards = shards
-        self._channels: dict[tuple[str, str | None, int, str | None], Channel] = {}
+        self._channels: dict[Key, Channel] = {}
         self._group: asyncio.TaskGroup | None = None
         self.keep: Callable[[web.RequestHandler], None] = lambda _handler: None
         self.streams = Shares("live streams", LISTENERS_MAX)
@@ -110,22 +109,18 @@ class Live:
 
     def join(
         self,
-        board: str,
-        window: str | None,
-        limit: int,
+        key: Key,
         caller: str,
         projector: Projector,
         read_top: ReadTop,
-        group: str | None = None,
     ) -> Channel:
         """Open a stream on a channel, unless (`busy`) too many tops are listened to."""
         if self._group is None:
             raise Unavailable("busy", "agent is shutting down", hint="retry shortly")
-        key = (board, window, limit, group)
         channel = self._channels.get(key)
         if channel is None:
             self.tops.take(caller)
-            channel = self._channels[key] = Channel(*key, caller)
+            channel = self._channels[key] = Channel(key, caller)
             channel.task = self._group.create_task(self._read(channel, projector, read_top))
         channel.listeners += 1
         return channel
@@ -140,7 +135,7 @@ class Live:
 
     def _forget(self, channel: Channel) -> None:
         """Remove a channel and release its share; the next stream makes a new one."""
-        key = (channel.board, channel.window, channel.limit, channel.group)
+        key = channel.key
         if self._channels.get(key) is channel:
             del self._channels[key]
             self.tops.give_back(channel.caller)

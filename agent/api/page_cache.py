@@ -51,12 +51,12 @@ class TopPages:
 
     def __init__(self, overload: Overload) -> None:
         self._overload = overload
-        self._pages: LRUCache[tuple[str, str, int], _Kept] = LRUCache(PAGES_MAX)
+        self._pages: LRUCache[tuple[str, str, int, bool], _Kept] = LRUCache(PAGES_MAX)
         self._since: LRUCache[str, tuple[Policy, int]] = LRUCache(BOARDS_MAX)
-        self._refills: dict[tuple[str, str, int], asyncio.Event] = {}
+        self._refills: dict[tuple[str, str, int, bool], asyncio.Event] = {}
 
     @contextmanager
-    def refilling(self, key: tuple[str, str, int]) -> Iterator[None]:
+    def refilling(self, key: tuple[str, str, int, bool]) -> Iterator[None]:
         """Mark a page as being read. Call `answer` before the next turn of the event loop."""
         ended = self._refills[key] = asyncio.Event()
         try:
@@ -66,7 +66,7 @@ class TopPages:
             if self._refills.get(key) is ended:
                 del self._refills[key]
 
-    async def wait_for_refill(self, key: tuple[str, str, int]) -> bool:
+    async def wait_for_refill(self, key: tuple[str, str, int, bool]) -> bool:
         """Wait if another request is reading a page, so that an expired one is built only once.
 
         Returns whether it waited. The page may still be missing, for example after an error.
@@ -84,7 +84,7 @@ class TopPages:
 
     def find(
         self,
-        key: tuple[str, str, int],
+        key: tuple[str, str, int, bool],
         state: State,
         now_ms: int,
         request: web.BaseRequest,
@@ -103,7 +103,7 @@ class TopPages:
 
     def answer(
         self,
-        key: tuple[str, str, int],
+        key: tuple[str, str, int, bool],
         state: State,
         now_ms: int,
         page: PageAnswer,

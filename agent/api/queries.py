@@ -52,6 +52,7 @@ PARTIAL = Query(
     "Accept the valid entries of a batch and list the others in `refused`.",
     False,
 )
+PROFILES = Query("profiles", "boolean", "Add the member's `profile`, or null, to each row.", False)
 DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anything.", False)
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")

@@ -39,7 +39,7 @@ async def cached_page(call: Call) -> web.Response:
 async def _top_page(call: Call) -> web.Response:
     services, cache, query = call.services, call.frontend.top, call.query
     board, window, limit = call.parts["board"], query["window"], query["limit"]
-    key = board, services.window(board, window).window.id, limit
+    key = board, services.window(board, window).window.id, limit, query["profiles"]
     state, now_ms = services.queue.state, services.now_ms()
     cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is None and await cache.wait_for_refill(key):
@@ -49,12 +49,13 @@ async def _top_page(call: Call) -> web.Response:
         return cached
     since = cache.since(state, board)
     request = ShowTop(board=board, window=window, limit=limit, max_lag_ms=query["max_lag_ms"])
+    request.profiles = query["profiles"]
     with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
         top = await dispatch(services, call.caller, show_top, request)
     # Where another agent of the region projects, the lsn is one of its log.
     is_current = top.lsn >= since or not services.projector.follows
     keep = is_current and services.config.api.cache_top_pages
-    key = board, top.window, limit
+    key = board, top.window, limit, query["profiles"]
     return cache.answer(key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep)
 
 

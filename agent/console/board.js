@@ -95,7 +95,7 @@ function Retirement({ board: { board, windows }, tag }) {
 function useTop(board, window) {
   const [state, setState] = useState({});
   useEffect(() => {
-    const options = `limit=${TOP}&window=${encodeURIComponent(window)}`;
+    const options = `profiles=true&limit=${TOP}&window=${encodeURIComponent(window)}`;
     let stream, timer, over;
     const stopped = (problem) =>
       setState(({ page, oldSince = Date.now() }) => ({ page, oldSince, problem }));
@@ -146,7 +146,7 @@ const fileName = (board, window, type) => `${board}-${window.replaceAll(":", "-"
 // The first page is live; later pages are polled.
 function Current({ board, window, definition }) {
   const [trail, setTrail] = useState([]);
-  const url = `${pathOf("boards", board, "entries")}?window=${encodeURIComponent(window)}`;
+  const url = `${pathOf("boards", board, "entries")}?profiles=true&window=${encodeURIComponent(window)}`;
   const pager = (page) => html`<${Pager} page=${page} trail=${trail} setTrail=${setTrail} />`;
   return html`
     ${trail.length
@@ -180,7 +180,7 @@ function Top({ board, window, pager }) {
 }
 
 function Around({ board, window, member }) {
-  const options = `neighbors=${AROUND}&window=${encodeURIComponent(window)}`;
+  const options = `profiles=true&neighbors=${AROUND}&window=${encodeURIComponent(window)}`;
   const load = () => get(`${pathOf("boards", board, "entries", member)}?${options}`);
   const { data: found, problem } = usePolled(load, EVERY_MS);
   if (!found) return html`<${ProblemBox} problem=${problem} />`;
@@ -204,7 +204,7 @@ function Ranks({ entries, member }) {
       <tr key=${its.member ?? its.member_digest} aria-current=${its.member === member || undefined}>
         <td>${number(its.rank)}</td>
         <th scope="row">
-          ${its.member === null ? "erased" : html`<${PlayerLink} name=${its.member} />`}
+          ${its.member === null ? "erased" : html`<${PlayerLink} name=${its.member} profile=${its.profile} />`}
           ${its.banned && " (banned now)"}</th>
         <td>${scoreText(its.score)}</td>
         <td><${Time} at=${its.reached_at} /></td>
@@ -216,7 +216,7 @@ function Ranks({ entries, member }) {
 function Final({ board, window, definition }) {
   const [trail, setTrail] = useState([]);
   const path = pathOf("boards", board, "windows", window, "final");
-  const url = `${path}?limit=${TOP}&${trail.at(-1) ?? "offset=0"}`;
+  const url = `${path}?profiles=true&limit=${TOP}&${trail.at(-1) ?? "offset=0"}`;
   const load = () => Promise.all([get(url), get("v1/ring/keys")]);
   const { data, problem } = usePolled(load, EVERY_MS, url);
   const file = fileName(board, window, "jsonl");
@@ -237,7 +237,7 @@ function Final({ board, window, definition }) {
       ${late > 0 && ` ${plural(late, "score")} changed after certification.`}</p>
     <${Ranks} entries=${entries} />
     <${Pager} page=${data[0]} trail=${trail} setTrail=${setTrail} />
-    <${CsvDownload} url=${`${path}?version=${certificate.version}`}
+    <${CsvDownload} url=${`${path}?profiles=true&version=${certificate.version}`}
       file=${fileName(board, window, "csv")} definition=${definition} />${" "}
     <button aria-busy=${download.busy} onClick=${() => download.run()}>Download export</button>
     <${ProblemBox} problem=${download.problem ?? problem} />

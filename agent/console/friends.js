@@ -8,7 +8,7 @@ export function Friends({ board, window, Table }) {
   const [result, setResult] = useState(null);
   const compare = useChange(async (text) => {
     setResult(null);
-    const path = `${pathOf("boards", board, "among")}?window=${encodeURIComponent(window)}`;
+    const path = `${pathOf("boards", board, "among")}?profiles=true&window=${encodeURIComponent(window)}`;
     const response = await call("POST", path, { members: text.split("\n").filter(Boolean) });
     setResult(await response.json());
   });

@@ -65,20 +65,20 @@ function csvLine(cells) {
 export function CsvDownload({ url, file, definition }) {
   const download = useChange(async () => {
     const columns = definition.columns?.map(({ name }) => name);
-    const rows = [["rank", "member", ...(columns ?? ["score"]), "reached_at", "data"]];
+    const rows = [["rank", "member", ...(columns ?? ["score"]), "reached_at", "name", "data"]];
     const seen = new Set(); // a member whose score falls meanwhile is returned again
     for (let query = "offset=0"; query; ) {
       const page = await (await call("GET", `${url}&limit=${DOWNLOAD_PAGE}&${query}`)).json();
-      for (const { rank, member, score, reached_at: at, data } of page.entries) {
+      for (const { rank, member, score, reached_at: at, profile, data } of page.entries) {
         if (member === null || seen.has(member)) continue; // null: erased
         seen.add(member);
         const scores = columns?.map((name) => score[name]) ?? [score];
-        rows.push([rank, memberCell(member), ...scores, at, dataCell(data)]);
+        rows.push([rank, memberCell(member), ...scores, at, memberCell(profile?.name ?? ""), dataCell(data)]);
       }
       query = nextQuery(page);
     }
-    const hasData = rows.some((row, index) => index > 0 && row.at(-1));
-    const lines = rows.map((row) => csvLine(hasData ? row : row.slice(0, -1)));
+    const used = [-2, -1].filter((at) => rows.some((row, index) => index > 0 && row.at(at)));
+    const lines = rows.map((row) => csvLine([...row.slice(0, -2), ...used.map((at) => row.at(at))]));
     save(new Blob(["\ufeff", ...lines], { type: "text/csv" }), file);
   });
   return html`

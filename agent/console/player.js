@@ -4,6 +4,7 @@ import { allBoards } from "./boards.js";
 import { Correction } from "./correction.js";
 import { html, useEffect, useRef, useState } from "./html.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
+import { DisplayName } from "./profile.js";
 import { story } from "./story.js";
 import { number, playerLink, plural, scoreText, windowWords } from "./words.js";
 
@@ -22,7 +23,8 @@ export function Player({ name, caller }) {
   };
   return html`
     <${PlayerSearch} label="Player" name=${name} find=${find} />
-    ${name && html`<${Profile} name=${name} isAdmin=${isAdmin} boardsOf=${caller.boards} />`}
+    ${name && html`<${Profile} name=${name} isAdmin=${isAdmin} boardsOf=${caller.boards}
+      mayWrite=${caller.scopes.includes("write")} />`}
     ${!name && isAdmin && html`<${Banned} />`}`;
 }
 
@@ -80,7 +82,7 @@ function banPath(board, member) {
   return board ? pathOf("boards", board, "bans", member) : pathOf("bans", member);
 }
 
-function Profile({ name, isAdmin, boardsOf }) {
+function Profile({ name, isAdmin, boardsOf, mayWrite }) {
   const position = useRef("");
   const load = () => loadProfile(name, isAdmin, position.current);
   const { data, problem, reload } = usePolled(load, EVERY_MS);
@@ -111,6 +113,7 @@ function Profile({ name, isAdmin, boardsOf }) {
       <${Card} key="others" title=${`Not ranked on ${plural(others.length, "board")}`}>
         ${others.slice(0, OTHERS_MAX).map(row)}
       <//>`}
+    ${boardsOf === "*" && html`<${DisplayName} key=${name} member=${name} change=${mayWrite && change} />`}
     ${isAdmin && html`<${Card} key="ban" title="Ban this player">
       <${BanForm} name=${name} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
     <//>`}

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
+from agent.crdt.profile import Profile
 from agent.crdt.total import NEVER_MS
 from agent.entry import Score, rfc3339
 from agent.errors import EntryError
@@ -53,6 +54,7 @@ class RankedEntry(msgspec.Struct):
     rounded: str | UnsetType = UNSET
     clamped: bool | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class PageAnswer(WindowAnswer):

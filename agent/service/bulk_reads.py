@@ -18,6 +18,7 @@ from agent.region.overload import Reads
 from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
 from agent.service.dispatch import Context, RankRead, ReadAfter, action
+from agent.service.profile_rows import add_profiles
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
 from agent.service.services import Services
 
@@ -58,6 +59,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     member: Name | None = None
     neighbors: Annotated[Whole, msgspec.Meta(ge=0, le=NEIGHBORS_MAX)] = 0
     previous: bool = False
+    profiles: bool = False
     limit: Annotated[Whole, msgspec.Meta(ge=1, le=TOP_MAX)] = 10
     group: str | None = None
     members: Members | None = None
@@ -86,6 +88,7 @@ class ShowSeveral(ReadAfter):
     """A batch of reads. In the result, a read that failed is its `Refused` error."""
 
     batch: ReadsRequest
+    profiles: bool = False
 
 
 @action("read", boards="any", load=Reads.RANKS)
@@ -111,6 +114,11 @@ async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
     for places, task in tasks:
         for at, result in zip(places, task.result(), strict=True):
             answers[at] = result
+    if not request.profiles and (named := [at for at, read in enumerate(reads) if read.profiles]):
+        try:
+            await add_profiles(context.services, *(answers[at] for at in named))
+        except Refused as error:
+            answers = [error if at in named else each for at, each in enumerate(answers)]
     return ReadsAnswer(answers)
 
 

@@ -24,6 +24,7 @@ from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.answers import WindowAnswer
+from agent.service.profile_rows import add_profiles
 from agent.service.services import Services
 from agent.service.tokens import Access, Boards, Scope, Token
 from agent.store import pace
@@ -34,6 +35,7 @@ class Request(msgspec.Struct, forbid_unknown_fields=True):
 
     board: the caller's token must allow it.
     member: selects the shard for the placement "member".
+    profiles: if true, each row of the result gets its member's `profile`.
     shard: if set, only this shard runs the action.
     offset, limit: for `Merged`, each shard returns its rows up to the end of this page.
     """
@@ -59,6 +61,7 @@ class RankRead(FreshRead, kw_only=True):
 
     board: str
     window: str | None = None
+    profiles: bool = False
 
 
 RequestT = TypeVar("RequestT", bound=Request)
@@ -182,10 +185,14 @@ async def dispatch(
     if shard is not None and not 0 <= shard < count:
         raise Malformed(f"shard: {shard} is outside 0..{count - 1}")
     if count == 1 or action.placement == "receiver":
-        return await _execute(context, action, request)
-    if shard is not None:
-        return await run_in(context, shard, action, request)
-    return await _place(context, action, request)
+        result = await _execute(context, action, request)
+    elif shard is not None:
+        result = await run_in(context, shard, action, request)
+    else:
+        result = await _place(context, action, request)
+    if getattr(request, "profiles", False):
+        await add_profiles(services, result)
+    return result
 
 
 def _place(

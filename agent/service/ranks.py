@@ -16,6 +16,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.definition import Definition
 from agent.boards.rules.base import Standing
 from agent.crdt import body
+from agent.crdt.profile import Profile
 from agent.crdt.total import NEVER_MS
 from agent.entry import Score, name_bytes, rfc3339
 from agent.errors import Malformed, NotRanked, Refused
@@ -65,6 +66,7 @@ class MemberAnswer(WindowAnswer):
     clamped: bool | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
     group: str | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class ShowPage(RankRead):

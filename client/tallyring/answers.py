@@ -73,6 +73,24 @@ class Imported:
     refused: dict[int, Refused] = field(default_factory=dict)
 
 
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """A member's display name, and up to 1 KiB of JSON."""
+
+    name: str
+    data: Any = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProfileWritten(Written):
+    """The result of setting or deleting a profile. Pass it as `after` like any other write.
+
+    changed: False if the profile already had this content, or a write with a later `at` wins.
+    """
+
+    changed: bool
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RankedEntry:
     """A member and its 1-based rank. `rounded` is a display form of the score on count boards.
@@ -88,6 +106,7 @@ class RankedEntry:
     data: Any = None
     rounded: str | None = None
     clamped: bool = False
+    profile: Profile | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,6 +145,7 @@ class Rank(Read):
     rounded: str | None = None
     neighbors: Sequence[RankedEntry] = ()
     clamped: bool = False
+    profile: Profile | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -250,6 +270,7 @@ _READ: dict[str, Callable[[Any], object]] = {
     "counted_at": datetime.fromisoformat,
     "entries": _entries,
     "neighbors": _entries,
+    "profile": lambda document: answer(Profile, document),
     "reached_at": datetime.fromisoformat,
 }
 """How fields are read that are more than JSON, by their names."""

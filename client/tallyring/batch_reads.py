@@ -20,6 +20,7 @@ class ReadRequest(TypedDict, total=False):
     neighbors: int
     members: Sequence[str]
     limit: int
+    profiles: bool
 
 
 ReadResult: TypeAlias = Page | Rank | Among | Refused

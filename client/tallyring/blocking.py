@@ -160,6 +160,11 @@ class Client(Blocking[AsyncClient]):
     import_scores = waits(AsyncClient.import_scores)
     import_results = waits(AsyncClient.import_results)
 
+    set_profile = waits(AsyncClient.set_profile)
+    set_profiles = waits(AsyncClient.set_profiles)
+    delete_profile = waits(AsyncClient.delete_profile)
+    profile = waits(AsyncClient.profile)
+
     rank = waits(AsyncClient.rank)
     rank_of_score = waits(AsyncClient.rank_of_score)
     top = waits(AsyncClient.top)

@@ -27,6 +27,8 @@ from tallyring.answers import (
     Definition,
     Imported,
     Page,
+    Profile,
+    ProfileWritten,
     Rank,
     ScoreRank,
     Window,
@@ -47,6 +49,7 @@ from tallyring.errors import (
     refusal,
 )
 from tallyring.importing import Result, import_rows
+from tallyring.profiles import Profiles, profile_time, send_profiles
 from tallyring.tally import Tally
 from tallyring.tls import trusting
 from tallyring.transport import Query, Transport
@@ -64,6 +67,7 @@ class AsyncClient:
 
     Reads accept `window`, a name (`day` means the current day), `previous:day` or an ID, and
     default to the board's first window. Pass a write's result as `after` to read your own write.
+    With `profiles=True`, each row has its member's `profile`, or None.
 
     Args:
         urls: agent URLs, nearest first. The client fails over in this order and returns to the
@@ -265,6 +269,47 @@ class AsyncClient:
         post = partial(self.request, "POST", _path("boards", board, "import", "results"))
         return await import_rows(post, rows, None, dry_run=dry_run)
 
+    # --- profiles -------------------------------------------------------------------------
+
+    async def set_profile(
+        self, member: str, name: str, data: Any = None, *, at: datetime | int | None = None
+    ) -> ProfileWritten:
+        """Replace a member's profile. The later write wins; it is never queued in the outbox."""
+        body = {"name": name, "data": data, "at": profile_time(at)}
+        return await self._write_profile("PUT", member, body, {})
+
+    async def set_profiles(
+        self, profiles: Profiles, *, at: datetime | int | None = None
+    ) -> Imported:
+        """Set any number of profiles, in batches. Rejected ones are returned in `refused`."""
+        return await send_profiles(partial(self.request, "POST", "/v1/profiles"), profiles, at)
+
+    async def delete_profile(
+        self, member: str, *, at: datetime | int | None = None
+    ) -> ProfileWritten:
+        """Delete a member's profile and keep its scores."""
+        return await self._write_profile("DELETE", member, None, {"at": profile_time(at)})
+
+    async def profile(self, member: str, *, after: Written | str | None = None) -> Profile | None:
+        """A member's profile; None if it has none."""
+        try:
+            document = await self._read(after, "GET", _path("profiles", member), {}, ranks=False)
+        except Refused as error:
+            if error.code != "unknown_profile":
+                raise
+            return None
+        return answer(Profile, document)
+
+    async def _write_profile(
+        self, method: str, member: str, body: object, query: Query
+    ) -> ProfileWritten:
+        self._started()
+        call = self._transport.call(self._timeout_s)
+        response = await self._transport.answer(
+            call, method, _path("profiles", member), body, query
+        )
+        return answer(ProfileWritten, {**response, "superseded": (), "region": call.region.url})
+
     # --- reads ----------------------------------------------------------------------------
 
     async def rank(
@@ -275,6 +320,7 @@ class AsyncClient:
         window: str | None = None,
         around: int = 0,
         details: bool = True,
+        profiles: bool = False,
         after: Written | str | None = None,
     ) -> Rank:
         """A member's rank, with `around` neighbors on each side.
@@ -284,7 +330,12 @@ class AsyncClient:
         Raises:
             NotRanked: it is not on the board.
         """
-        query = {"window": window, "neighbors": around, "details": None if details else "false"}
+        query = {
+            "window": window,
+            "profiles": _flag(profiles),
+            "neighbors": around,
+            "details": None if details else "false",
+        }
         path = _path("boards", board, "entries", member)
         return answer(Rank, await self._read(after, "GET", path, query))
 
@@ -310,22 +361,28 @@ class AsyncClient:
         window: str | None = None,
         limit: int = 10,
         offset: int = 0,
+        profiles: bool = False,
         after: Written | str | None = None,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`."""
-        query = {"window": window, "limit": limit, "offset": offset}
+        query = {"window": window, "profiles": _flag(profiles), "limit": limit, "offset": offset}
         return answer(
             Page, await self._read(after, "GET", _path("boards", board, "entries"), query)
         )
 
     async def pages(
-        self, board: str, *, window: str | None = None, limit: int = PAGE
+        self, board: str, *, window: str | None = None, limit: int = PAGE, profiles: bool = False
     ) -> AsyncGenerator[Page]:
         """Yield all pages, best first. A member whose score does not change appears once."""
-        page = await self.top(board, window=window, limit=limit)
+        page = await self.top(board, window=window, limit=limit, profiles=profiles)
         yield page
         while page.next is not None:
-            query: Query = {"window": page.window, "limit": limit, "cursor": page.next}
+            query: Query = {
+                "window": page.window,
+                "limit": limit,
+                "cursor": page.next,
+                "profiles": _flag(profiles),
+            }
             path = _path("boards", board, "entries")
             page = answer(Page, await self._read(None, "GET", path, query))
             yield page
@@ -336,11 +393,15 @@ class AsyncClient:
         *,
         window: str | None = None,
         limit: int = 10,
+        profiles: bool = False,
         after: Written | str | None = None,
     ) -> AsyncGenerator[Page]:
         """Yield the top page now and on every change, failing over between regions."""
         self._started()
-        query, path = {"window": window, "limit": limit}, _path("boards", board, "live")
+        query, path = (
+            {"window": window, "profiles": _flag(profiles), "limit": limit},
+            _path("boards", board, "live"),
+        )
         stream = self._transport.stream(path, query, after, self._after_s)
         async with aclosing(stream) as documents:
             async for document, includes in documents:
@@ -352,11 +413,13 @@ class AsyncClient:
         members: Iterable[str],
         *,
         window: str | None = None,
+        profiles: bool = False,
         after: Written | str | None = None,
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
         path, body = _path("boards", board, "among"), {"members": list(members)}
-        return answer(Among, await self._read(after, "POST", path, {"window": window}, body))
+        query = {"window": window, "profiles": _flag(profiles)}
+        return answer(Among, await self._read(after, "POST", path, query, body))
 
     async def read(
         self, reads: Iterable[ReadRequest], *, after: Written | str | None = None
@@ -581,6 +644,11 @@ def _path(*parts: str) -> str:
     quoted = (quote(part, safe="", errors="surrogatepass") for part in parts)
     # Unescaped, a member named ".." would address its board.
     return "/v1/" + "/".join({".": "%2E", "..": "%2E%2E"}.get(part, part) for part in quoted)
+
+
+def _flag(is_set: bool) -> str | None:
+    """A query parameter that is omitted if false, because older agents reject it."""
+    return "true" if is_set else None
 
 
 def _windows(windows: Iterable[str | Window]) -> list[Window]:

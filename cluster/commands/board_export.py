@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from cluster.commands.api import Api, api_options
+from cluster.commands.display_names import profiles_option
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 
 if TYPE_CHECKING:
@@ -28,9 +29,16 @@ if TYPE_CHECKING:
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option("--generation", type=click.IntRange(0), help="With --final: board generation.")
 @click.option("--version", type=click.IntRange(0), help="With --final: version of the standings.")
+@profiles_option
 @api_options
 def export_board(
-    api: Api, board: str, output: Path, window: str, final: bool, **query: int | None
+    api: Api,
+    board: str,
+    output: Path,
+    window: str,
+    final: bool,
+    profiles: str | None,
+    **query: int | None,
 ) -> None:
     """Export a window of BOARD as CSV or JSON Lines.
 
@@ -50,9 +58,9 @@ def export_board(
         with TemporaryDirectory(dir=output.parent) as folder, progress_bar() as progress:
             draft = Path(folder, output.name)
             if final:
-                summary = export_final(api, board, window, draft, query)
+                summary = export_final(api, board, window, draft, query, profiles)
             else:
-                summary = export_live(api, board, window, draft, progress)
+                summary = export_live(api, board, window, draft, progress, profiles)
             draft.replace(output)
     except (OSError, sqlite3.Error) as error:
         reason = getattr(error, "strerror", None) or error

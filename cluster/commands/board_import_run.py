@@ -18,7 +18,7 @@ from agent.boards.definition import Definition
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
 from cluster.commands.transfer.importing import Import, Summary
-from cluster.commands.transfer.sources import FileSource, RedisSource, Source
+from cluster.commands.transfer.sources import FileSource, RedisSource, Source, is_redis_url
 from cluster.commands.transfer.spool import Spool
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import NULLS, Field, InputError, rereadable
@@ -104,11 +104,7 @@ def _file_source(
 def _check_usage(
     source: str, redis_key: str | None, window: str | None, options: _FileOptions
 ) -> None:
-    is_redis = source.startswith(("redis://", "rediss://", "unix://"))
-    if "://" in source and not is_redis:
-        raise click.UsageError("SOURCE must be a file, or a redis://, rediss:// or unix:// URL")
-    if is_redis != (redis_key is not None):
-        raise click.UsageError("a Redis URL and --redis-key must be used together")
+    is_redis = is_redis_url(source, redis_key)
     for name, value in asdict(options).items():
         if is_redis and value:
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")

@@ -12,6 +12,7 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.certify_all import certify_all
+from cluster.commands.display_names import display_name, profiles_option
 from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
     CommandError,
@@ -70,6 +71,7 @@ def final() -> None:
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write a signed export to this file, or resume an interrupted export.",
 )
+@profiles_option
 @api_options
 def show(  # noqa: PLR0913, PLR0917 -- one per option
     api: Api,
@@ -82,6 +84,7 @@ def show(  # noqa: PLR0913, PLR0917 -- one per option
     member: str | None,
     group: str | None,
     output: Path | None,
+    profiles: str | None,
 ) -> None:
     """Show the final standings of BOARD for WINDOW, for example 'day:2026-11-30'.
 
@@ -90,6 +93,10 @@ def show(  # noqa: PLR0913, PLR0917 -- one per option
     """
     path = _path(board, window, "final")
     query = {"generation": generation, "version": version}
+    if output is not None and profiles:
+        raise click.UsageError(
+            "signed exports have no names; use 'board export --final --profiles'"
+        )
     if output is not None:
         if member is not None or group is not None:
             raise click.UsageError("--output exports all rows; omit --member and --group")
@@ -99,10 +106,10 @@ def show(  # noqa: PLR0913, PLR0917 -- one per option
         _export(api, path, query, output, {"board": board, "window": window, **query})
         return
     if member is not None:
-        own = api.get(f"{path}/{segment(member)}", **query, group=group)
+        own = api.get(f"{path}/{segment(member)}", **query, group=group, profiles=profiles)
         api.show(own, lambda: _member(own))
         return
-    answer = api.get(path, **query, offset=offset, limit=limit, group=group)
+    answer = api.get(path, **query, offset=offset, limit=limit, group=group, profiles=profiles)
     if api.as_json:
         click.echo(json.dumps(answer, ensure_ascii=False))
         return
@@ -308,14 +315,23 @@ def _rows(answer: dict[str, Any]) -> Table:
     rows = answer["entries"]
     band = ["band"] if any("band" in row for row in rows) else []
     groupings = sorted({name for row in rows for name in row.get("groups", ())})
+    named = any("profile" in row for row in rows)
     made = Table(
-        ">rank", "member", *score_headers(rows), *band, *map(safe, groupings), "reached", ""
+        ">rank",
+        "member",
+        *["name"] * named,
+        *score_headers(rows),
+        *band,
+        *map(safe, groupings),
+        "reached",
+        "",
     )
     for row in rows:
         name = row["member"]
         made.add_row(
             str(row["rank"]),
             "(erased)" if name is None else safe(name),
+            *[safe(display_name(row))] * named,
             *score_cells(row["score"]),
             *(safe(row[name] or "") for name in band),
             *(_place(row["groups"].get(name)) for name in groupings),
@@ -342,6 +358,8 @@ def _member(answer: dict[str, Any]) -> str:
         f"{safe(answer['member'])}: rank {_rank(answer)}{within}, score {to_text(answer['score'])}",
         *(f"{safe(name)} {_place(place)}" for name, place in answer.get("groups", {}).items()),
     ]
+    if display_name(answer):
+        lines.append(f"name: {safe(display_name(answer))}")
     if answer.get("banned"):
         lines.append("banned now")
     if answer["conflict"]:

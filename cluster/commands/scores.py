@@ -10,6 +10,7 @@ import click
 
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.display_names import display_name, profiles_option
 from cluster.commands.score_cells import number, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, say
 
@@ -104,16 +105,29 @@ WINDOW = click.option(
     "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
 )
 @click.option("--live", is_flag=True, help="Stream updates until Ctrl-C.")
+@profiles_option
 @api_options
-def top(api: Api, board: str, window: str | None, limit: int, offset: int, live: bool) -> None:
+def top(
+    api: Api,
+    board: str,
+    window: str | None,
+    limit: int,
+    offset: int,
+    live: bool,
+    profiles: str | None,
+) -> None:
     """Show the top-ranked members of BOARD."""
     path = f"/v1/boards/{segment(board)}"
     if live:
         if offset:
             raise CommandError("--offset cannot be used with --live")
-        _follow(api, board, f"{path}/live", {"window": window, "limit": limit})
+        _follow(
+            api, board, f"{path}/live", {"window": window, "limit": limit, "profiles": profiles}
+        )
         return
-    answer = api.get(f"{path}/entries", window=window, limit=limit, offset=offset)
+    answer = api.get(
+        f"{path}/entries", window=window, limit=limit, offset=offset, profiles=profiles
+    )
     api.show(answer, lambda: _page(board, answer))
 
 
@@ -153,6 +167,7 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
     help="Neighbors on each side.",
 )
 @click.option("--previous", is_flag=True, help="Include the rank in the previous window.")
+@profiles_option
 @api_options
 def rank(
     api: Api,
@@ -162,6 +177,7 @@ def rank(
     window: str | None,
     neighbors: int,
     previous: bool,
+    profiles: str | None,
 ) -> None:
     """Show MEMBER's rank and neighbors on BOARD, or the rank that a --score would have."""
     if (member is None) == (value is None):
@@ -171,7 +187,11 @@ def rank(
         return
     path = f"/v1/boards/{segment(board)}/entries/{segment(member)}"
     answer = api.get(
-        path, window=window, neighbors=neighbors, previous="true" if previous else None
+        path,
+        window=window,
+        neighbors=neighbors,
+        previous="true" if previous else None,
+        profiles=profiles,
     )
     title = (
         f"{safe(member)} is {answer['rank']} of {answer['total']} on {_of_window(board, answer)}"
@@ -230,11 +250,18 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     with_data = any(line["data"] is not None for line in lines)
     rounds = any("rounded" in line for line in lines)
     more = [*[">rounded"] * rounds, "reached", *["data"] * with_data]
-    made = Table(">rank", "member", *score_headers(lines), *more, title=title)
+    named = any("profile" in line for line in lines)
+    made = Table(">rank", "member", *["name"] * named, *score_headers(lines), *more, title=title)
     for line in lines:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
+        data = data or [""] * with_data
         cells = [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
         made.add_row(
-            str(line["rank"]), safe(line["member"]), *score_cells(line["score"]), *cells, *data
+            str(line["rank"]),
+            safe(line["member"]),
+            *[safe(display_name(line))] * named,
+            *score_cells(line["score"]),
+            *cells,
+            *data,
         )
     return made

@@ -21,6 +21,7 @@ from agent.boards.final_rows import FinalRow
 from agent.boards.finals import Order, order_of
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import INTEGERS
+from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
 from agent.finals.changes import Revision
@@ -67,6 +68,7 @@ class FinalMemberAnswer(msgspec.Struct):
     group: str | UnsetType = UNSET
     groups: dict[str, GroupPlace] | UnsetType = UNSET
     banned: bool | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class ShowFinalMember(FinalRequest, kw_only=True):
@@ -78,6 +80,7 @@ class ShowFinalMember(FinalRequest, kw_only=True):
     member: str
     version: int | None = None
     group: str | None = None
+    profiles: bool = False
 
 
 class _Query(NamedTuple):

@@ -15,6 +15,7 @@ from agent.boards.final_rows import FinalRow
 from agent.boards.finals import Certificate, Order, order_of
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import ScoreFormat
+from agent.crdt.profile import Profile
 from agent.entry import Score
 from agent.finals.export_lines import name_of_row
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
@@ -55,6 +56,7 @@ class FinalEntry(msgspec.Struct):
     member_digest: str | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
     groups: dict[str, GroupPlace] | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class FinalAnswer(msgspec.Struct):
@@ -92,6 +94,7 @@ class ShowFinal(VersionRequest):
     limit: int | None = None
     group: str | None = None
     order: Order | None = None
+    profiles: bool = False
 
 
 class FinalPage(msgspec.Struct):

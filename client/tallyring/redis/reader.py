@@ -17,6 +17,7 @@ from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
 from tallyring.redis.layout import abbreviated, counter_key, error, watermark_key, window_keys
 from tallyring.redis.merge import MergedRead, Ranking
+from tallyring.redis.profiles import with_profiles
 from tallyring.redis.shards import Shards, Target
 
 T = TypeVar("T")
@@ -58,16 +59,30 @@ class AsyncReader:
         self._clock = clock or time.time
 
     async def top(
-        self, board: str, *, window: str | None = None, limit: int = 10, offset: int = 0
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = 10,
+        offset: int = 0,
+        profiles: bool = False,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`."""
         _check_range("limit", limit, 1, PAGE_MAX)
         _check_range("offset", offset, 0, OFFSET_MAX)
-        _, entries, fields = await self._read(board, window, lambda read: read.page(offset, limit))
+        _, entries, fields = await self._read(
+            board, window, lambda read: read.page(offset, limit), profiles
+        )
         return Page(entries=entries, offset=offset, **fields)
 
     async def rank(
-        self, board: str, member: str, *, window: str | None = None, around: int = 0
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Rank:
         """A member's rank, with `around` neighbors on each side.
 
@@ -77,7 +92,7 @@ class AsyncReader:
         _check_name("member", member)
         _check_range("around", around, 0, AROUND_MAX)
         index, entries, fields = await self._read(
-            board, window, lambda read: read.member(member, around)
+            board, window, lambda read: read.member(member, around), profiles
         )
         if not entries:
             detail = f"member: {member!r} is not in window {fields['window']!r} of board {board!r}"
@@ -92,19 +107,27 @@ class AsyncReader:
             clamped=own.clamped,
             reached_at=own.reached_at,
             rounded=own.rounded,
+            profile=own.profile,
             neighbors=entries,
             **fields,
         )
 
     async def among(
-        self, board: str, members: Iterable[str], *, window: str | None = None
+        self,
+        board: str,
+        members: Iterable[str],
+        *,
+        window: str | None = None,
+        profiles: bool = False,
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
         names = list(dict.fromkeys(members))
         _check_range("number of members", len(names), 1, AMONG_MAX)
         for name in names:
             _check_name("members", name)
-        _, entries, fields = await self._read(board, window, lambda read: read.among(names))
+        _, entries, fields = await self._read(
+            board, window, lambda read: read.among(names), profiles
+        )
         ranked = {entry.member for entry in entries}
         return Among(entries=entries, missing=[n for n in names if n not in ranked], **fields)
 
@@ -147,7 +170,11 @@ class AsyncReader:
         return await attempt(await self._discovery.load(board))
 
     async def _read(
-        self, board: str, window: str | None, query: Callable[[MergedRead], Awaitable[Ranking]]
+        self,
+        board: str,
+        window: str | None,
+        query: Callable[[MergedRead], Awaitable[Ranking]],
+        profiles: bool,
     ) -> tuple[BoardIndex, list[RankedEntry], dict[str, Any]]:
         """Run a query. Returns the index, the entries and the fields common to all reads."""
         cached = self._discovery.cached(board)
@@ -178,6 +205,8 @@ class AsyncReader:
             for rank, row in ranking
             if read.encoding
         ]
+        if profiles:
+            entries = await with_profiles(self._connection, index.topology, entries)
         fields = {
             "board": board,
             "window": read.target.window,

@@ -9,10 +9,13 @@ import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./
 import type { Entry } from "./errors.js";
 import { type Fetch, errorOf, send, unreachable } from "./http.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
+import { sendProfiles } from "./profiles.js";
+import type { MemberProfile, Profile, ProfileWritten, ProfilesWritten } from "./profiles.js";
 
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export { BadCertificate, type Fetch, type Imported };
+export type { MemberProfile, Profile, ProfileWritten, ProfilesWritten };
 
 type Schemas = components["schemas"];
 /** A number, or values by name on boards with `columns`. */
@@ -54,6 +57,8 @@ export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { r
 export type Correction = { window?: string; reason?: string; at?: number | string; key?: string };
 /** Read options. Pass a write's result as `after` to read your own write. */
 export type Reading = { window?: string; after?: Pick<Written, "position" | "region"> | string };
+/** Options of reads that return rows. With `profiles`, each row has a `profile`, or null. */
+export type ReadingRows = Reading & { profiles?: boolean };
 /** Write options. With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = { ack?: "local" | "replicated" | undefined };
 type Query = Record<string, string | number | boolean | undefined>;
@@ -366,6 +371,44 @@ export class Client {
     return importRows(this.#importer(board, "results", dryRun), rows, null);
   }
 
+  /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
+  setProfile(
+    member: string,
+    name: string,
+    given: { data?: unknown; at?: number | string } = {},
+  ): Promise<ProfileWritten> {
+    return this.#writeProfile("PUT", member, { body: { name, data: given.data, at: given.at } });
+  }
+
+  /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
+  setProfiles(rows: Rows<MemberProfile>): Promise<ProfilesWritten> {
+    const post = (profiles: object[]) =>
+      this.request("POST", "/v1/profiles", { body: { profiles }, query: { partial: true } });
+    return sendProfiles(post, rows);
+  }
+
+  /** Delete a member's profile and keep its scores. */
+  deleteProfile(member: string, given: { at?: number | string } = {}): Promise<ProfileWritten> {
+    return this.#writeProfile("DELETE", member, { query: { at: given.at } });
+  }
+
+  /** A member's profile; null if it has none. */
+  async profile(member: string, given: Pick<Reading, "after"> = {}): Promise<Profile | null> {
+    try {
+      const { name, data } = await this.#read(given, "GET", path("profiles", member), {}, false);
+      return { name, data };
+    } catch (error) {
+      if (error instanceof Refused && error.code === "unknown_profile") return null;
+      throw error;
+    }
+  }
+
+  async #writeProfile(method: string, member: string, options: Options): Promise<ProfileWritten> {
+    const call = new Call(this.#regions, nowMs() + this.#timeoutMs);
+    const receipt = await this.#answer(call, method, path("profiles", member), options);
+    return { ...receipt, region: call.region.url };
+  }
+
   /** Queue entries in the outbox. They are sent in batches in the background. */
   async sendLater(...entries: Entry[]): Promise<void> {
     await this.#started().put(entries.map(made));
@@ -400,9 +443,9 @@ export class Client {
   rank<S = number>(
     board: string,
     member: string,
-    given: Reading & { around?: number; details?: boolean } = {},
+    given: ReadingRows & { around?: number; details?: boolean } = {},
   ): Promise<Rank<S>> {
-    const query = { window: given.window, neighbors: given.around, details: given.details };
+    const query = { ...rowOptions(given), neighbors: given.around, details: given.details };
     return this.#read(given, "GET", path("boards", board, "entries", member), { query });
   }
 
@@ -416,22 +459,22 @@ export class Client {
   /** The best `limit` members, skipping the first `offset`. */
   top<S = number>(
     board: string,
-    given: Reading & { limit?: number; offset?: number } = {},
+    given: ReadingRows & { limit?: number; offset?: number } = {},
   ): Promise<Page<S>> {
-    const query = { window: given.window, limit: given.limit ?? 10, offset: given.offset };
+    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
     return this.#read(given, "GET", path("boards", board, "entries"), { query });
   }
 
   /** Yield all pages, best first. A member whose score does not change appears once. */
   async *pages<S = number>(
     board: string,
-    given: Reading & { limit?: number } = {},
+    given: ReadingRows & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const limit = given.limit ?? PAGE;
     let page = await this.top<S>(board, { ...given, limit });
     yield page;
     while (page.next !== null) {
-      const query = { window: page.window, limit, cursor: page.next };
+      const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
       page = await this.#read({}, "GET", path("boards", board, "entries"), { query });
       yield page;
     }
@@ -440,7 +483,7 @@ export class Client {
   /** Yield the top page now and on every change, failing over between regions. */
   async *live<S = number>(
     board: string,
-    given: Reading & { limit?: number } = {},
+    given: ReadingRows & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const { position, region: first } = sought(given.after);
     const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
@@ -461,7 +504,7 @@ export class Client {
       let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
       let lacks = after === undefined ? undefined : late(); // why it is left where it is silent
       try {
-        const query = { window: given.window, limit: given.limit ?? 10, after };
+        const query = { ...rowOptions(given), limit: given.limit ?? 10, after };
         const url = region.url + path("boards", board, "live") + search(query);
         const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
         const response = await this.#fetch(url, { headers, signal: silence.signal });
@@ -499,8 +542,8 @@ export class Client {
   }
 
   /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-  among<S = number>(board: string, members: string[], given: Reading = {}): Promise<Among<S>> {
-    const options = { body: { members }, query: { window: given.window } };
+  among<S = number>(board: string, members: string[], given: ReadingRows = {}): Promise<Among<S>> {
+    const options = { body: { members }, query: rowOptions(given) };
     return this.#read(given, "POST", path("boards", board, "among"), options);
   }
 
@@ -786,4 +829,9 @@ async function* events(
       };
     }
   }
+}
+
+/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+function rowOptions(given: ReadingRows): Query {
+  return { window: given.window, profiles: given.profiles || undefined };
 }

@@ -524,3 +524,26 @@ test("an outbox opens wherever a crash cut it off", async () => {
   }
   await rm(folder, { recursive: true });
 });
+
+test("profiles are written, read and added to rows", async () => {
+  await game.define("named", { rule: "sum" });
+  await game.add("named", "nameless", 1);
+  await game.add("named", "u1", 2);
+  const rows = Array.from({ length: 300 }, (_, n) => ({ member: `u${n}`, name: n < 299 ? "U" : "" }));
+  const { changed, refused } = await game.setProfiles(rows);
+  assert.deepEqual([changed, refused.map((its) => its.index)], [299, [299]]);
+  const ann = { name: "Ann", data: { level: 3 } };
+  const after = await game.setProfile("u1", ann.name, { data: ann.data });
+  assert.deepEqual(await game.profile("u1", { after }), ann);
+  const options = { profiles: true, after };
+  const shown = [];
+  for await (const page of game.pages("named", { ...options, limit: 1 })) shown.push(...page.entries);
+  assert.deepEqual(shown.map((its) => its.profile), [ann, null]);
+  assert.deepEqual((await game.rank("named", "u1", options)).profile, ann);
+  assert.deepEqual((await game.among("named", ["u1"], options)).entries[0].profile, ann);
+  for await (const page of game.live("named", options)) {
+    assert.deepEqual(page.entries[0].profile, ann);
+    break;
+  }
+  assert.equal(await game.profile("u1", { after: await game.deleteProfile("u1") }), null);
+});

@@ -15,7 +15,9 @@ from agent.entry import rfc3339
 from agent.limits import PAGE_MEMBERS_MAX
 from agent.score_text import to_text
 from cluster.commands.api import Api, segment
+from cluster.commands.display_names import display_name
 from cluster.commands.final_export import verify
+from cluster.commands.transfer.profile_export import with_profiles
 from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.text import csv_line, escape, json_cell
@@ -36,7 +38,9 @@ class Exported:
     missing: int = 0
 
 
-def export_live(api: Api, board: str, window: str, output: Path, progress: Progress) -> Exported:
+def export_live(
+    api: Api, board: str, window: str, output: Path, progress: Progress, profiles: str | None = None
+) -> Exported:
     """Export each ranked member once.
 
     A member that overtakes the cursor is on no page, so the window is reread if any are missing.
@@ -47,7 +51,7 @@ def export_live(api: Api, board: str, window: str, output: Path, progress: Progr
         database.execute("CREATE TABLE entries (member PRIMARY KEY, rank, entry)")
         for _ in range(PASSES_MAX):
             offset = total = 0
-            for page in _pages(api, board, summary.window):
+            for page in _pages(api, board, summary.window, profiles):
                 entries, total, summary.window = page["entries"], page["total"], page["window"]
                 summary.moved |= page["offset"] != offset
                 has_data |= any(entry["data"] is not None for entry in entries)
@@ -63,12 +67,18 @@ def export_live(api: Api, board: str, window: str, output: Path, progress: Progr
                 break
         rows = database.execute("SELECT entry FROM entries ORDER BY rank, rowid")
         columns = [column["name"] for column in definition.get("columns") or ()]
-        _write(output, (json.loads(entry) for (entry,) in rows), columns, has_data=has_data)
+        extra = ["name"] * bool(profiles) + ["data"] * has_data
+        _write(output, (json.loads(entry) for (entry,) in rows), columns, extra)
     return summary
 
 
 def export_final(
-    api: Api, board: str, window: str, output: Path, query: dict[str, Any]
+    api: Api,
+    board: str,
+    window: str,
+    output: Path,
+    query: dict[str, Any],
+    profiles: str | None = None,
 ) -> Exported:
     """Download the signed export next to `output`, verify it, and convert it."""
     signed = output.with_suffix(".signed")
@@ -89,12 +99,14 @@ def export_final(
 
     with signed.open("rb") as lines:
         columns = header.score_format.names if header.score_format else ()
-        _write(output, entries(lines), columns, has_data=False)
+        rows = with_profiles(api, entries(lines)) if profiles else entries(lines)
+        _write(output, rows, columns, ["name"] * bool(profiles))
     return summary
 
 
-def _pages(api: Api, board: str, window: str) -> Iterator[dict[str, Any]]:
-    read = partial(api.get, f"/v1/boards/{segment(board)}/entries", limit=PAGE_MEMBERS_MAX)
+def _pages(api: Api, board: str, window: str, profiles: str | None) -> Iterator[dict[str, Any]]:
+    path = f"/v1/boards/{segment(board)}/entries"
+    read = partial(api.get, path, limit=PAGE_MEMBERS_MAX, profiles=profiles)
     page = with_retries(partial(read, window=window))
     yield page
     while page["next"] is not None:
@@ -103,9 +115,10 @@ def _pages(api: Api, board: str, window: str) -> Iterator[dict[str, Any]]:
 
 
 def _write(
-    output: Path, entries: Iterable[dict[str, Any]], columns: Sequence[str], *, has_data: bool
+    output: Path, entries: Iterable[dict[str, Any]], columns: Sequence[str], extra: Sequence[str]
 ) -> None:
-    extra = ["data"] if has_data else []
+    """`extra`: the optional fields, `name` and `data`."""
+    entries = (entry | {"name": display_name(entry) or None} for entry in entries)
     if output.suffix.lower() != ".csv":
         with output.open("w", encoding="utf-8") as file:
             for entry in entries:
@@ -117,5 +130,5 @@ def _write(
         for entry in entries:
             scores = [entry["score"][name] for name in columns] or [entry["score"]]
             cells = [str(entry["rank"]), escape(entry["member"]), *map(to_text, scores)]
-            data = [json_cell(entry[name]) for name in extra]
+            data = [escape(entry[n] or "") if n == "name" else json_cell(entry[n]) for n in extra]
             file.write(csv_line([*cells, entry["reached_at"] or "", *data]))

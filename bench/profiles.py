@@ -1,0 +1,62 @@
+"""Page throughput with profiles, as a ratio to the same pages without them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from random import Random
+
+import aiohttp
+
+from bench import requests
+from bench.figures import Aim, Figure
+from bench.load import Clients, Load
+from bench.reads import BATCH, BOARD, CONNECTIONS, ROUNDS, WARM_UP_S, filled_region
+from bench.scale import Scale
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import until_included
+
+LIMITS = (10, 100)
+OFFSET_MAX = 10_000
+
+
+def pages(limit: int, offset_max: int, query: str) -> list[bytes]:
+    """Requests for pages at random offsets, which the agent does not cache."""
+    offsets = Random(1).choices(range(1, offset_max), k=5_000)
+    path = f"/v1/boards/{BOARD}/entries?limit={limit}{query}"
+    return [
+        f"GET {path}&offset={at} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode() for at in offsets
+    ]
+
+
+async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure both in alternating rounds. Every member has a name and an avatar URL."""
+    offset_max = min(OFFSET_MAX, scale.population - max(LIMITS))
+    with Clients() as clients:
+        async with filled_region(folder, scale.population, 1) as agent:
+            await _name_all(agent, scale.population)
+            for limit in LIMITS:
+                rates: dict[str, list[float]] = {"": [], "&profiles=true": []}
+                for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
+                    for query, rounds in rates.items():
+                        load = Load(pages, (limit, offset_max, query), CONNECTIONS)
+                        rounds.append((await clients.drive(load.at(agent.port, seconds))).per_s)
+                plain, named = (tuple(rounds[1:]) for rounds in rates.values())
+                name = f"pages of {limit} with profiles"
+                yield Figure(name, "pages/s", named, Aim(0.7), {"without": plain}, "without")
+
+
+async def _name_all(agent: LocalAgent, members: int) -> None:
+    async with aiohttp.ClientSession(raise_for_status=True) as session:
+        for first in range(0, members, BATCH):
+            rows = [
+                {
+                    "member": requests.member(number),
+                    "name": f"Player {number}",
+                    "data": {"avatar": f"https://example.com/avatars/{number}.png"},
+                }
+                for number in range(first, min(first + BATCH, members))
+            ]
+            await (await session.post(f"{agent.url}/v1/profiles", json={"profiles": rows})).read()
+    await until_included([agent], time.time_ns() // 1_000_000, BOARD)
