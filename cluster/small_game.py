@@ -21,6 +21,7 @@ from cluster.expected import BoardSpec
 from cluster.expected_windows import WindowSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
+from cluster.sample_profiles import add_profiles
 
 PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
 BOARDS = (
@@ -74,6 +75,7 @@ async def run(
             regions = list(ring.agents.values())
             await ring.define(BOARDS)
             await _write_past(regions)
+            await add_profiles(regions[0].url, PLAYERS)
             for agent in regions:  # each finds the ring by the other one, also with an empty disk
                 others = [other.advertise for other in regions if other is not agent]
                 agent.settings["ring"]["seeds"] = others

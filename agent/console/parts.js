@@ -37,7 +37,10 @@ export function ForGood({ button, look, change }) {
     <${ProblemBox} problem=${changing.problem ?? looking.problem} />`;
 }
 
-export const PlayerLink = ({ name }) => html`<a href=${playerLink(name)}><bdi>${name}</bdi></a>`;
+// Anyone may choose any display name, so the member's ID is always shown too.
+export const PlayerLink = ({ name, profile }) => html`
+  <a href=${playerLink(name)}><bdi>${profile?.name ?? name}</bdi></a>${profile && html`${" "}
+  <small><bdi>${name}</bdi></small>`}`;
 
 // The API finds players by their whole name: `find` gets what was typed.
 export function PlayerSearch({ label, name, find }) {

@@ -143,8 +143,7 @@ class ProfileComparer:
             )
         except NoPermissionError:
             return 0, []
-        names = fields if isinstance(fields, dict) else fields[::2]
-        return int(following), [name for name in names if name != MARKER]
+        return int(following), [name for name in fields[::2] if name != MARKER]
 
     async def _read_redis(self, members: Sequence[bytes]) -> dict[bytes, bytes | None]:
         texts = await self._client.command("HMGET", self._keys.served, *members) if members else ()

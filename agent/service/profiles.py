@@ -131,7 +131,7 @@ async def show_profile(context: Context, request: ShowProfile) -> ProfileAnswer:
     if state.erased.closed(member):
         raise MemberErased
     fresh = services.freshness.of(state)
-    (text,) = await services.readers.read(partial(read_profiles, members=[member]))
+    (text,) = await services.readers.read_briefly(partial(read_profiles, members=[member]))
     if text is None:
         raise NotFound("unknown_profile", f"member: {request.member[:80]!r} has no profile")
     stored = decode_profile(text)

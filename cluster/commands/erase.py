@@ -30,8 +30,8 @@ LOOK_S = 0.2
 def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> None:
     """Permanently erase MEMBER in every region and block its name from reuse.
 
-    Deletes its scores, idempotency keys, data, bans and name. This cannot be undone. With --wait,
-    exits with 0 only after every agent has confirmed.
+    Deletes its scores, idempotency keys, data, profile, bans and name. This cannot be undone.
+    With --wait, exits with 0 only after every agent has confirmed.
     """
     if dry_run and receipt:
         raise CommandError("--dry-run and --receipt cannot be used together")

@@ -36,8 +36,9 @@ export async function importRows(
   return sum;
 }
 
-async function* batches(rows: Rows<object>): AsyncGenerator<object[]> {
+/** Group rows into requests. */
+export async function* batches(rows: Rows<object>, size = BATCH_ROWS): AsyncGenerator<object[]> {
   const batch: object[] = [];
-  for await (const row of rows) if (batch.push(row) === BATCH_ROWS) yield batch.splice(0);
+  for await (const row of rows) if (batch.push(row) === size) yield batch.splice(0);
   if (batch.length) yield batch;
 }

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
 from typing import Protocol
 
+import click
 import redis
 
 from agent.entry import key_bytes
@@ -157,23 +158,8 @@ class RedisSource:
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each member or its error. ZSCAN may return a member more than once."""
-        try:
-            # RESP2 also works with servers older than Redis 6.
-            with redis.Redis.from_url(
-                self._url, socket_timeout=REDIS_TIMEOUT_S, protocol=2
-            ) as client:
-                yield from self._scan(client)
-        except redis.exceptions.MovedError as error:
-            raise InputError(
-                f"{self.name} is on cluster node {error.host}:{error.port}; use that node's URL"
-            ) from None
-        except redis.RedisError as error:
-            raise InputError(f"cannot read {self.name}: {error}") from None
-        except (ValueError, TypeError):  # their messages can quote part of the password
-            raise InputError(
-                "invalid Redis URL; expected redis://[USER:PASSWORD@]HOST[:PORT][/DB],"
-                " with special characters percent-encoded"
-            ) from None
+        with redis_client(self._url, self.name) as client:
+            yield from self._scan(client)
 
     def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
         kind = client.type(self._key)
@@ -193,6 +179,36 @@ class RedisSource:
                 yield InputError(f"{self.name}: member {name.decode()!r:.60}: {_describe(error)}")
         if client.zcard(self._key) != self._members:
             raise InputError(f"{self.name} changed while it was read; stop its writers first")
+
+
+def is_redis_url(source: str, redis_key: str | None) -> bool:
+    """Whether SOURCE is a Redis URL and not a file; a usage error unless --redis-key agrees."""
+    is_redis = source.startswith(("redis://", "rediss://", "unix://"))
+    if "://" in source and not is_redis:
+        raise click.UsageError("SOURCE must be a file, or a redis://, rediss:// or unix:// URL")
+    if is_redis != (redis_key is not None):
+        raise click.UsageError("a Redis URL and --redis-key must be used together")
+    return is_redis
+
+
+@contextmanager
+def redis_client(url: str, name: str) -> Iterator[redis.Redis]:
+    """Connect to the source called `name`. Every failure is an InputError without the password."""
+    try:
+        # RESP2 also works with servers older than Redis 6.
+        with redis.Redis.from_url(url, socket_timeout=REDIS_TIMEOUT_S, protocol=2) as client:
+            yield client
+    except redis.exceptions.MovedError as error:
+        raise InputError(
+            f"{name} is on cluster node {error.host}:{error.port}; use that node's URL"
+        ) from None
+    except redis.RedisError as error:
+        raise InputError(f"cannot read {name}: {error}") from None
+    except (ValueError, TypeError):  # their messages can quote part of the password
+        raise InputError(
+            "invalid Redis URL; expected redis://[USER:PASSWORD@]HOST[:PORT][/DB],"
+            " with special characters percent-encoded"
+        ) from None
 
 
 def _describe(error: Refused) -> str:

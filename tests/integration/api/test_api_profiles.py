@@ -106,3 +106,68 @@ async def test_erased_member_has_no_profile_and_gets_none(api):
     assert (await put(api, "eve", name="Eve")).code == "member_erased"
     listed = (await api.get("/v1/profiles?cursor=e&limit=1")).body["profiles"]
     assert "eve" not in [row["member"] for row in listed]
+
+
+async def test_every_read_adds_profiles_only_on_request(api):
+    await api.define("cup", rule="sum")
+    scores = [{"member": "ann", "add": 3}, {"member": "bob", "add": 2}, {"member": "cy", "add": 1}]
+    await api.post("/v1/boards/cup/entries", {"entries": scores})
+    await put(api, "cy", name="Cy")
+    after = "after=" + (await put(api, "ann", name="Ann", data={"level": 3})).body["position"]
+    ann, cy = {"name": "Ann", "data": {"level": 3}}, {"name": "Cy", "data": None}
+    reads = [{"board": "cup"}, {"board": "cup", "member": "ann"}, {"board": "cup", "member": "x"}]
+
+    async def shown(query):
+        page = (await api.get(f"/v1/boards/cup/entries?{query}")).body
+        rank = (await api.get(f"/v1/boards/cup/entries/bob?neighbors=1&{query}")).body
+        among = (await api.post(f"/v1/boards/cup/among?{query}", {"members": ["cy"]})).body
+        top, own, _ = (await api.post(f"/v1/ranks?{query}", {"reads": reads})).body["reads"]
+        rows = [*page["entries"], rank, *rank["neighbors"], *among["entries"], *top["entries"], own]
+        return [row["profile"] for row in rows if "profile" in row]
+
+    expected = [ann, None, cy, None, ann, cy, cy, ann, None, cy, ann]
+    assert await shown(f"profiles=true&{after}") == expected
+    for query in ("", "profiles=true", "profiles=false", "profiles=true"):  # the top is cached
+        assert await shown(query) == (expected if "true" in query else [])
+    mixed = {"reads": [reads[1] | {"profiles": True}, reads[1]]}
+    results = (await api.post("/v1/ranks", mixed)).body["reads"]
+    assert [result.get("profile") for result in results] == [ann, None]
+
+
+async def test_rename_changes_only_the_etag_and_stream_of_pages_with_profiles(api):
+    await api.define("live", rule="sum")
+    await api.post("/v1/boards/live/entries", {"member": "lee", "add": 1})
+
+    async def tags_after_rename(name):
+        after = (await put(api, "lee", name=name)).body["position"]
+        path = f"/v1/boards/live/entries?after={after}&profiles="
+        return [(await api.get(path + flag)).headers["Etag"] for flag in ("false", "true")]
+
+    async def next_row(stream):
+        while not (line := await stream.content.readline()).startswith(b"data: "):
+            assert line
+        return msgspec.json.decode(line[6:])["entries"][0]
+
+    before = await tags_after_rename("Lee")
+    url = api.url + (await api.call("POST", "/v1/boards/live/live?profiles=true")).body["url"]
+    async with (
+        api.session.get(url) as named,
+        api.session.get(url.replace("&profiles=true", "")) as plain,
+    ):
+        assert (await next_row(named))["profile"]["name"] == "Lee"
+        assert "profile" not in await next_row(plain)
+        after = await tags_after_rename("data: x\n\nevent: end")
+        assert (await next_row(named))["profile"]["name"] == "data: x\n\nevent: end"
+    assert (before[0] == after[0], before[1] == after[1]) == (True, False)
+
+
+async def test_reads_within_a_group_add_profiles(api):
+    await api.define("clubs", rule="sum", groups=[{"name": "country"}])
+    entries = [{"member": name, "add": 1, "groups": {"country": "DE"}} for name in ("gus", "gia")]
+    await api.post("/v1/boards/clubs/entries", {"entries": entries})
+    query = "profiles=true&after=" + (await put(api, "gus", name="Gus")).body["position"]
+    page = (await api.get(f"/v1/boards/clubs/entries?group=country:DE&{query}")).body
+    rank = (await api.get(f"/v1/boards/clubs/entries/gia?group=country&neighbors=1&{query}")).body
+    for rows in (page["entries"], [rank, *rank["neighbors"]]):
+        profiles = {row["member"]: row["profile"] for row in rows}
+        assert profiles == {"gus": {"name": "Gus", "data": None}, "gia": None}

@@ -128,6 +128,7 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         shell(f"{client.strip()}; {read}", " 60 ")
         check_readme(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         top = read.replace("rank trophies ann", "top trophies --window day")
+        shell(read.replace("rank trophies ann", "rank trophies ada --profiles"), "Ada Okafor")
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)

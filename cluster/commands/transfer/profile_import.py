@@ -1,0 +1,203 @@
+"""Imports profiles from a file or a Redis hash: validates all of them, then sends batches."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+
+from agent.crdt import body
+from agent.entry import check_in_path, name_bytes
+from agent.errors import Refused
+from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MAX
+from cluster.commands.api import Api
+from cluster.commands.terminal import CommandError, plural, progress_bar, safe
+from cluster.commands.transfer.retries import with_retries
+from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client
+from cluster.commands.transfer.spool import temporary_database
+from cluster.tables.records import NULLS, Field, InputError, rereadable
+from cluster.tables.table import Conventions, Table
+
+BATCH_ROWS = 2_000
+ERRORS_SHOWN_MAX = 10
+
+
+class SourceOptions(NamedTuple):
+    """The options of `tallyring profile import` that describe the source."""
+
+    redis_key: str | None
+    redis_json: bool
+    no_data: bool
+    member_column: str | None
+    name_column: str | None
+    data_column: str | None
+    spaces: str | None
+
+
+@dataclass(slots=True)
+class Summary:
+    """The outcome of an import. `rows` counts distinct members."""
+
+    dry_run: bool
+    rows: int = 0
+    duplicates: int = 0
+    changed: int = 0
+    unchanged: int = 0
+    superseded: int = 0
+    erased: int = 0
+
+
+_Row = tuple[str, str, str]  # member, name, and data as JSON
+
+
+def run_import(
+    api: Api, source: str, options: SourceOptions, at: str | None, *, dry_run: bool
+) -> Summary:
+    """Run the command."""
+    _check_usage(source, options)
+    summary = Summary(dry_run)
+    rows = _file_rows(source, options) if options.redis_key is None else _hash_rows(source, options)
+    try:
+        with closing(temporary_database()) as spool, progress_bar() as progress:
+            _spool(spool, rows, summary)
+            done = 0
+            for batch in () if dry_run else _batches(spool, at):
+                _send(api, batch, summary)
+                done += len(batch)
+                progress("Importing", done, summary.rows)
+    except InputError as error:
+        raise CommandError(safe(str(error))) from None
+    except sqlite3.Error as error:
+        hint = "set TMPDIR to a directory with free space"
+        raise CommandError(f"cannot spool the source: {error}", hint) from None
+    return summary
+
+
+def _check_usage(source: str, options: SourceOptions) -> None:
+    is_redis = is_redis_url(source, options.redis_key)
+    for name in ("member_column", "name_column", "data_column", "spaces") if is_redis else ():
+        if getattr(options, name):
+            raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
+    if options.redis_json and not is_redis:
+        raise click.UsageError("--redis-json applies only to Redis")
+    if options.data_column and options.no_data:
+        raise click.UsageError("--data-column cannot be combined with --no-data")
+
+
+def _spool(spool: sqlite3.Connection, rows: Iterator[_Row | InputError], summary: Summary) -> None:
+    """Store the last row of each member. Raises CommandError if any row is invalid."""
+    spool.execute("CREATE TABLE profiles (member PRIMARY KEY, name, data)")
+    errors: list[str] = []
+    invalid = valid = 0
+    for row in rows:
+        if isinstance(row, InputError):
+            invalid += 1
+            errors += [safe(str(row))] * (invalid <= ERRORS_SHOWN_MAX)
+        else:
+            valid += 1
+            spool.execute("REPLACE INTO profiles VALUES (?, ?, ?)", row)
+    if invalid:
+        heading = f"{plural(invalid, 'invalid row')}; nothing was imported"
+        raise CommandError("\n  ".join([heading, *errors]))
+    (summary.rows,) = spool.execute("SELECT count(*) FROM profiles").fetchone()
+    summary.duplicates = valid - summary.rows
+
+
+def _checked(member: str, name: str, data: Any) -> _Row:
+    """Apply the agent's checks; raises Refused."""
+    check_in_path(name_bytes(member), "member")
+    name_bytes(name, "name")
+    body.pack(data, "data", DATA_BYTES_MAX)
+    return member, name, json.dumps(data)
+
+
+def _file_rows(source: str, options: SourceOptions) -> Iterator[_Row | InputError]:
+    fields = {
+        "member": Field((options.member_column or "member",), option="--member-column"),
+        "name": Field((options.name_column or "name",), option="--name-column"),
+    }
+    if not options.no_data:
+        header, is_named = options.data_column or "data", bool(options.data_column)
+        fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=True)
+    with rereadable(Path(source)) as (path, name):
+        table = Table(path, fields, Conventions(spaces=options.spaces), name)
+        for record in table.records:
+            try:
+                texts = table.text(record, "member"), table.text(record, "name")
+                yield _checked(*texts, table.document(record, "data"))
+            except InputError as error:
+                yield error
+            except Refused as error:
+                yield table.error(record, error.field, error.text)
+
+
+def _hash_rows(url: str, options: SourceOptions) -> Iterator[_Row | InputError]:
+    key = options.redis_key or ""
+    source = f"Redis key {key!r}"
+    with redis_client(url, source) as client:
+        kind = client.type(key)
+        if kind == b"none":
+            raise InputError(f"{source} does not exist; check the database number in the URL")
+        if kind != b"hash":
+            raise InputError(f"{source} is not a hash")
+        for member, value in client.hscan_iter(key, count=SCAN_COUNT):
+            where = f"{source}: field {member.decode(errors='replace')!r:.60}"
+            try:
+                name, data = (
+                    _parsed(value.decode()) if options.redis_json else (value.decode(), None)
+                )
+                yield _checked(member.decode(), name, None if options.no_data else data)
+            except UnicodeDecodeError:
+                yield InputError(f"{where}: is not UTF-8")
+            except (ValueError, RecursionError):
+                yield InputError(f"{where}: expected a JSON object with a text `name`")
+            except Refused as error:
+                yield InputError(f"{where}: {error.detail}")
+
+
+def _parsed(text: str) -> tuple[str, Any]:
+    """The name in a JSON object, and its other fields; a sole `data` field is unwrapped."""
+    fields = json.loads(text)
+    name = fields.pop("name", None) if isinstance(fields, dict) else None
+    if not isinstance(name, str):
+        raise ValueError  # noqa: TRY004 -- handled like invalid JSON
+    return name, fields["data"] if fields.keys() == {"data"} else fields or None
+
+
+def _batches(spool: sqlite3.Connection, at: str | None) -> Iterator[list[dict[str, Any]]]:
+    batch: list[dict[str, Any]] = []
+    size = 0
+    for member, name, data in spool.execute("SELECT * FROM profiles ORDER BY member"):
+        batch.append({"member": member, "name": name, "data": json.loads(data), "at": at})
+        size += len(data)
+        if len(batch) == BATCH_ROWS or size > DATA_TOTAL_BYTES_MAX - DATA_RAW_BYTES_MAX:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _send(api: Api, batch: list[dict[str, Any]], summary: Summary) -> None:
+    response = with_retries(partial(_post, api, batch))
+    summary.changed += response["changed"]
+    summary.unchanged += response["unchanged"]
+    summary.superseded += response["superseded"]
+    summary.erased += len(response["refused"])
+
+
+def _post(api: Api, batch: list[dict[str, Any]]) -> dict[str, Any]:
+    """Send a batch, in which only erased members may be rejected."""
+    response = api.send("POST", "/v1/profiles", {"profiles": batch}, {"partial": "true"})
+    for problem in response["refused"]:
+        if problem["code"] != "member_erased":
+            member = safe(batch[problem["index"]]["member"])
+            message = f"{member}: {safe(problem['detail'])} ({problem['code']})"
+            raise CommandError(message, "fix the cause and run the import again", problem)
+    return response
