@@ -29,7 +29,7 @@ from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
-from agent.service.finals.copy_reads import read_copy
+from agent.service.finals.copy_reads import read_point
 from agent.service.finals.groups import requested_group
 from agent.service.finals.lookup import FinalName, FinalRequest, name_of_final
 from agent.service.finals.merging import MergedFinal, merged_final
@@ -141,7 +141,7 @@ async def _count(services: Services, query: _Query) -> _Counts | None:
         }
         return _Counts(row, ahead, groups)
 
-    return await read_copy(services, query.copy, read)
+    return await read_point(services, query.copy, read)
 
 
 async def _count_all(
