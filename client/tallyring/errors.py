@@ -141,6 +141,14 @@ class NotRanked(Refused):
     """The member has no score in this window."""
 
 
+class NotCertified(Refused):
+    """The window, or this version of it, has no final standings in this region yet."""
+
+
+class FinalChanged(Refused):
+    """The final standings have another hash than expected. Read the feed's item again."""
+
+
 class BoardConflict(Refused):
     """The change conflicts with the board's stored scores or current definition."""
 

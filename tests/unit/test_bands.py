@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from tallyring.redis.bands import band_of as reader_band
 
 from agent.boards.bands import Band, band_of, checked_bands
 from agent.errors import Refused
@@ -22,6 +23,7 @@ def test_percent_boundaries_are_exact(bound, percent):
         near = {*range(edge - 1, edge + 3), *range(total - edge - 1, total - edge + 3), 1, total}
         for rank in (rank for rank in near if 1 <= rank <= total):
             assert band_of(bands, rank, total) == expected_band([document], rank, total)
+            assert reader_band([document], rank, total) == band_of(bands, rank, total)
 
 
 def test_first_match_wins():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Self, TypeVar
@@ -13,6 +14,7 @@ from tallyring.answers import Among, Page, Rank, RankedEntry
 from tallyring.blocking import Blocking, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TooStale, UnknownWindow
+from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
 from tallyring.redis.layout import abbreviated, counter_key, error, watermark_key, window_keys
@@ -108,6 +110,7 @@ class AsyncReader:
             reached_at=own.reached_at,
             rounded=own.rounded,
             profile=own.profile,
+            band=own.band,
             neighbors=entries,
             **fields,
         )
@@ -129,6 +132,7 @@ class AsyncReader:
             board, window, lambda read: read.among(names), profiles
         )
         ranked = {entry.member for entry in entries}
+        entries = [replace(entry, band=None) for entry in entries]  # these ranks are relative
         return Among(entries=entries, missing=[n for n in names if n not in ranked], **fields)
 
     async def counter(self, name: str) -> int:
@@ -201,6 +205,7 @@ class AsyncReader:
                 reached_at=_datetime(row.reached_ms),
                 rounded=abbreviated(row.score) if index.rounded else None,
                 clamped=row.clamped,
+                band=band_of(index.bands, rank, read.total),
             )
             for rank, row in ranking
             if read.encoding

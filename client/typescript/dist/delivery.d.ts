@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -35,6 +35,9 @@ export declare class MemoryOutbox implements Outbox {
         at?: number | string | null;
         key?: string | null;
         data?: unknown;
+        groups?: {
+            [key: string]: string | null;
+        } | null;
         board: string;
     }>;
     protected newest: number;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

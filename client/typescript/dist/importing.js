@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from 3af5d6aa8e49a645
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";

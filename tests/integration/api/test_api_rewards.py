@@ -12,6 +12,7 @@ from tests.integration.fixtures.api_finals_rig import (
     DAY,
     DAYS,
     FINAL,
+    add,
     certified,
     certifying_api,
     final,
@@ -100,6 +101,53 @@ async def test_invalid_requests_name_the_field(api):
     assert (await api.get("/v1/finals?board=typo")).code == "unknown_board"
     assert (await api.get(f"{FINAL}/ann?group=team:blue")).code == "not_ranked"
     assert (await api.get(f"{FINAL}/dee?group=team")).code == "not_ranked"
+
+
+async def test_combined_read_has_certified_lookups(api):
+    await certified_cup(api)
+    own = {"board": "b", "window": "previous:day", "member": "cy", "final": True}
+    reads = [own, own | {"group": "team"}, own | {"member": "eve"}, own | {"window": "day"}]
+    invalid = {"window": None, "member": None, "neighbors": 1, "members": ["ann"]}
+    reads += [own | {field: value} for field, value in invalid.items()]
+    results = (await api.post("/v1/ranks", {"reads": reads})).body["reads"]
+    assert results[0] == (await api.get(f"{FINAL}/cy")).body
+    assert (results[1]["group"], results[1]["rank"], results[1]["band"]) == ("team:red", 2, "down")
+    assert [each["code"] for each in results[2:4]] == ["not_ranked", "not_certified"]
+    assert [each["detail"].partition(":")[0] for each in results[4:]] == list(invalid)
+
+
+async def test_previous_occurrence_of_a_repeating_season_follows_the_clock(api):
+    season = {"name": "season:cup", "start": "2026-11-30T00:00:00Z", "every": "1d"}
+    await api.define("b", rule="sum", windows=[season])
+    path = "/v1/boards/b/windows/previous:season:cup/final/ann"
+
+    async def score():
+        return (await api.get(path)).body.get("score")
+
+    for day in (1, 2):
+        await add(api, ann=day)
+        await set_clock(api, f"2026-12-0{day}T12:00:00Z")
+        await eventually(score, equals=day)
+    listed = (await api.get("/v1/finals")).body["finals"]
+    assert [each["window"][11:] for each in listed] == ["2026-11-30", "2026-12-01"]
+
+
+async def test_commands_define_and_show_bands(api):
+    cli = Cli(api)
+    bands = ("--band", "gold,top=1", "--band", "rest,bottom_percent=50.5")
+    board = await cli.answers("board", "define", "b", "--rule", "sum", *bands)
+    expected = [{"name": "gold", "top": 1}, {"name": "rest", "bottom_percent": 50.5}]
+    assert board["definition"]["bands"] == expected
+    await add(api, ann=3)
+
+    async def has_band():
+        return "gold" in await cli.says("top", "b")
+
+    await eventually(has_band)
+    assert "BOUND=NUMBER" in await cli.fails("board", "update", "b", "--band", "gold,top")
+    assert "bands[0].top" in await cli.fails("board", "update", "b", "--band", "gold,top=0")
+    board = await cli.answers("board", "update", "b", "--unset", "bands")
+    assert not board["definition"].get("bands")
 
 
 async def test_feed_is_paged_and_keeps_retired_boards(api):

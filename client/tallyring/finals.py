@@ -1,0 +1,136 @@
+"""Response types for certified final standings. Field names match the HTTP API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Any, TypeVar
+
+from tallyring.answers import Value, answer
+from tallyring.errors import refusal
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupPlace:
+    """A member's certified place in one group. `group` is NAME:VALUE, such as `country:DE`."""
+
+    group: str
+    rank: int
+    total: int
+    band: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalEntry:
+    """A certified row.
+
+    member: None if it was erased.
+    banned: it is banned now; the row does not change.
+    groups: its place in each of its groups, by grouping.
+    """
+
+    rank: int
+    member: str | None
+    score: Value
+    reached_at: datetime | None = None
+    band: str | None = None
+    banned: bool = False
+    groups: Mapping[str, GroupPlace] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalVersion:
+    """One certified version of a window's final standings.
+
+    conflict: its certificates contradict each other. Wait for a revision before paying.
+    """
+
+    board: str
+    generation: int
+    window: str
+    version: int
+    hash: str
+    conflict: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalRank(FinalVersion):
+    """A member's certified result. `rank`, `total` and `band` refer to `group` if that is set."""
+
+    member: str
+    rank: int
+    total: int
+    score: Value
+    reached_at: datetime | None = None
+    band: str | None = None
+    banned: bool = False
+    group: str | None = None
+    groups: Mapping[str, GroupPlace] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalPage(FinalVersion):
+    """An iterable page of certified rows, best first, overall or of `group`."""
+
+    entries: Sequence[FinalEntry]
+    offset: int
+    total: int
+    group: str | None = None
+
+    def __iter__(self) -> Iterator[FinalEntry]:
+        return iter(self.entries)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Final(FinalVersion):
+    """An item of the feed. `id` is equal in every region; `current` is False once it is revised."""
+
+    id: str
+    current: bool
+    mode: str
+    members: int
+    certified_at: datetime
+
+    def checked(self, page: FinalPage) -> FinalPage:
+        """Return a page if it belongs to these standings, or raise FinalChanged."""
+        if page.hash == self.hash:
+            return page
+        detail = f"{self.window} of board {self.board!r} has another hash than the feed listed"
+        raise refusal({"code": "final_changed", "detail": detail, "definite": True}, 412)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finals:
+    """An iterable page of the feed. Store `next` after processing it, and pass it as `cursor`."""
+
+    finals: Sequence[Final]
+    next: str
+
+    def __iter__(self) -> Iterator[Final]:
+        return iter(self.finals)
+
+
+Placed = TypeVar("Placed", FinalEntry, FinalRank)
+
+
+def placed(kind: type[Placed], document: Mapping[str, Any]) -> Placed:
+    """Decode a row or a lookup with its groups."""
+    groups = {name: answer(GroupPlace, each) for name, each in document.get("groups", {}).items()}
+    return replace(answer(kind, document), groups=groups)
+
+
+def final_page(document: Mapping[str, Any]) -> FinalPage:
+    """Decode a page of final standings."""
+    version = {name: document["certificate"][name] for name in ("version", "hash")}
+    page = answer(FinalPage, {**document, **version, "entries": ()})
+    return replace(page, entries=[placed(FinalEntry, each) for each in document["entries"]])
+
+
+def finals_page(document: Mapping[str, Any]) -> Finals:
+    """Decode a page of the feed."""
+    finals = [
+        answer(Final, {**each, "certified_at": datetime.fromisoformat(each["certified_at"])})
+        for each in document["finals"]
+    ]
+    return Finals(finals=finals, next=document["next"])

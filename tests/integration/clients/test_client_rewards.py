@@ -1,0 +1,98 @@
+"""Bands, certified lookups and the feed in both clients, the direct reader and the console."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+
+import pytest
+from playwright.async_api import expect
+from tallyring import AsyncClient, FinalChanged, NotCertified
+from tallyring.redis import AsyncReader
+
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.api_finals_rig import DAY, certifying_api
+from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.console_rig import CHROMIUM, running_browser
+from tests.integration.fixtures.rewards_rig import certified_cup
+from tests.unit.client_types import FOLDER
+from tests.waiting import eventually
+
+NODE = shutil.which("node")
+WAIT_MS = 30_000
+
+
+@pytest.fixture
+async def api(tmp_path):
+    async with certifying_api(tmp_path) as running:
+        await certified_cup(running)
+        yield running
+
+
+async def test_python_client(api):
+    async with AsyncClient(api.url, timeout_s=60) as game:
+        own = await game.final_rank("b", "previous:day", "cy", group="team")
+        assert (own.window, own.group, own.rank, own.band) == (DAY, "team:red", 2, "down")
+        page = await game.final_top("b", DAY, group=own.group)
+        assert [(row.member, row.band) for row in page] == [("ann", "up"), ("cy", "down")]
+        (ann,) = await game.read([{"board": "b", "window": DAY, "member": "ann", "final": True}])
+        assert (ann.band, ann.groups["team"].total) == ("gold", 2)
+        with pytest.raises(NotCertified):
+            await game.final_rank("b", "day", "cy")
+
+        feed = await game.finals(board="b")
+        (final,) = feed
+        rows = [row async for page in game.final_pages(final, limit=3) for row in page]
+        assert [row.member for row in rows] == ["ann", "bob", "cy", "dee"]
+        assert (rows[0].groups, rows[3].groups) == (ann.groups, {})
+        assert not (await game.finals(feed.next, board="b")).finals
+        with pytest.raises(FinalChanged):
+            await anext(game.final_pages(replace(final, hash="0")))
+
+
+@pytest.mark.skipif(NODE is None, reason="node is not installed")
+async def test_typescript_client(api):
+    node = await asyncio.create_subprocess_exec(
+        NODE, str(FOLDER / "test/rewards.test.js"), api.url, stdout=asyncio.subprocess.PIPE
+    )
+    output, _ = await node.communicate()
+    assert node.returncode == 0, output.decode()
+
+
+async def test_direct_reader_has_the_bands_of_the_api():
+    async with (
+        LocalRing(["eu"], settings={"ring": {"shards": 2}}) as ring,
+        AsyncClient(ring["eu"].url, timeout_s=60) as game,
+        AsyncReader(ring["eu"].redis_url) as reader,
+    ):
+        bands = [{"name": "gold", "top": 1}, {"name": "last", "bottom_percent": 40}]
+        await game.define("cup", rule="sum", bands=bands)
+        await game.import_scores("cup", {f"m{number}": 9 - number for number in range(5)})
+        await settled(ring)
+        for source in (game, reader):
+            page = await source.top("cup")
+            assert [row.band for row in page] == ["gold", None, None, "last", "last"]
+            own = await source.rank("cup", "m3", around=1)
+            assert (own.band, [row.band for row in own.neighbors]) == ("last", [None, "last"])
+            assert [row.band for row in await source.among("cup", ["m3"])] == [None]
+        await game.update("cup", bands=[{"name": "new", "top": 9}])
+
+        async def band():
+            return (await reader.rank("cup", "m3")).band
+
+        await eventually(band, equals="new")
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+async def test_console(api):
+    async with running_browser() as browser:
+        page = await browser.new_page()
+        await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+        first = page.get_by_role("row").nth(1)
+        await expect(first).to_contain_text("ann9goldred 1 of 2 (up)", timeout=WAIT_MS)
+        await first.get_by_role("button", name="red").click()
+        await expect(page.get_by_role("row").nth(2)).to_contain_text("2cy5down", timeout=WAIT_MS)
+        await page.get_by_label("Player on this board").fill("cy")
+        await page.get_by_role("button", name="Show", exact=True).click()
+        for text in ("certified rank 3 of 4", "team:red: 2 of 2 (down)"):
+            await expect(page.get_by_text(text)).to_be_visible(timeout=WAIT_MS)
+        await page.goto("about:blank")
