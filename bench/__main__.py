@@ -24,6 +24,7 @@ from bench.footprint import footprint
 from bench.game import game
 from bench.imports import imports
 from bench.load import LoadError
+from bench.lookups import lookups
 from bench.match import match
 from bench.outage import outage
 from bench.profiles import profiles
@@ -48,6 +49,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "outage": outage,
     "reads": reads,
     "profiles": profiles,
+    "lookups": lookups,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
 

@@ -5,6 +5,7 @@ import { Friends } from "./friends.js";
 import { html, useEffect, useState } from "./html.js";
 import { CsvDownload, Pager, save } from "./paging.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
+import { CertifiedResult, rewardColumns } from "./rewards.js";
 import { boardLink, definitionWords, number, plural, scoreText, span, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -42,7 +43,7 @@ export function Board({ name, options, caller }) {
     location.hash = boardLink(name, event.target.value);
   };
   let View = final ? Final : Current;
-  if (member) View = Around;
+  if (member) View = final ? CertifiedResult : Around;
   return html`
     <p><a href="#/boards">← all boards</a></p>
     <h1>${name}</h1>
@@ -193,12 +194,13 @@ function Around({ board, window, member }) {
     </article>`;
 }
 
-function Ranks({ entries, member }) {
+function Ranks({ entries, member, selectGroup }) {
   if (!entries.length) return html`<p>No scores in this window yet.</p>`;
+  const rewards = rewardColumns(entries, selectGroup);
   return html`<div class="wide"><table>
     <thead><tr>
       <th scope="col">rank</th><th scope="col">player</th><th scope="col">score</th>
-      <th scope="col">reached</th>
+      ${rewards.headers}<th scope="col">reached</th>
     </tr></thead>
     <tbody>${entries.map((its) => html`
       <tr key=${its.member ?? its.member_digest} aria-current=${its.member === member || undefined}>
@@ -207,6 +209,7 @@ function Ranks({ entries, member }) {
           ${its.member === null ? "erased" : html`<${PlayerLink} name=${its.member} profile=${its.profile} />`}
           ${its.banned && " (banned now)"}</th>
         <td>${scoreText(its.score)}</td>
+        ${rewards.cells(its)}
         <td><${Time} at=${its.reached_at} /></td>
       </tr>`)}
     </tbody>
@@ -216,7 +219,13 @@ function Ranks({ entries, member }) {
 function Final({ board, window, definition }) {
   const [trail, setTrail] = useState([]);
   const path = pathOf("boards", board, "windows", window, "final");
-  const url = `${path}?profiles=true&limit=${TOP}&${trail.at(-1) ?? "offset=0"}`;
+  const [group, setGroup] = useState("");
+  const selectGroup = (chosen) => {
+    setTrail([]);
+    setGroup(chosen);
+  };
+  const within = group && `&group=${encodeURIComponent(group)}`;
+  const url = `${path}?profiles=true&limit=${TOP}${within}&${trail.at(-1) ?? "offset=0"}`;
   const load = () => Promise.all([get(url), get("v1/ring/keys")]);
   const { data, problem } = usePolled(load, EVERY_MS, url);
   const file = fileName(board, window, "jsonl");
@@ -235,9 +244,11 @@ function Final({ board, window, definition }) {
     <p>Certified by ${agreed}${excluded}${when}.
       These standings are frozen and identical in every region.
       ${late > 0 && ` ${plural(late, "score")} changed after certification.`}</p>
-    <${Ranks} entries=${entries} />
+    ${group && html`<p>In <bdi>${group}</bdi>${" "}
+      <button class="quiet" onClick=${() => selectGroup("")}>Show all players</button></p>`}
+    <${Ranks} entries=${entries} selectGroup=${selectGroup} />
     <${Pager} page=${data[0]} trail=${trail} setTrail=${setTrail} />
-    <${CsvDownload} url=${`${path}?profiles=true&version=${certificate.version}`}
+    <${CsvDownload} url=${`${path}?profiles=true&version=${certificate.version}${within}`}
       file=${fileName(board, window, "csv")} definition=${definition} />${" "}
     <button aria-busy=${download.busy} onClick=${() => download.run()}>Download export</button>
     <${ProblemBox} problem=${download.problem ?? problem} />

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 
+import msgspec
+
 from agent.boards.catalog import Board
 from agent.boards.windows.series import Series, Window
 from agent.errors import NotFound
@@ -49,6 +51,8 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
         "rounded": board.scoring.rounded,
         "tenure": tenure,
     }
+    if board.definition is not None and board.definition.bands:
+        index["bands"] = msgspec.to_builtins(board.definition.bands)
     return json.dumps(index, separators=(",", ":")).encode()
 
 

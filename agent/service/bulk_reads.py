@@ -18,6 +18,7 @@ from agent.region.overload import Reads
 from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
 from agent.service.dispatch import Context, RankRead, ReadAfter, action
+from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, final_member_answer
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
 from agent.service.services import Services
@@ -51,7 +52,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     With `member`, returns its rank, optionally with neighbors and its rank in the previous window.
     With `members`, ranks them relative to each other. Otherwise returns the top `limit` members.
     `window` is a window name or ID. `group` restricts a rank or a page to a group, as in the single
-    reads.
+    reads. With `final`, returns the certified rank, score and band of `member`.
     """
 
     board: str
@@ -63,6 +64,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     limit: Annotated[Whole, msgspec.Meta(ge=1, le=TOP_MAX)] = 10
     group: str | None = None
     members: Members | None = None
+    final: bool = False
 
     @property
     def rows(self) -> int:
@@ -75,7 +77,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     def is_plain_rank(self) -> bool:
         """Whether it needs only one member's rank, which can be read together with others."""
         needs_more = self.neighbors or self.previous or self.members or self.group is not None
-        return self.member is not None and not needs_more
+        return self.member is not None and not (needs_more or self.final)
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -133,6 +135,8 @@ async def _one(context: Context, reads: Sequence[Read], after: str | None) -> li
 async def _read(context: Context, read: Read, after: str | None) -> object:
     """Run one read, by its kind. Arguments are validated before waiting for `after`."""
     services = context.services
+    if read.final:
+        return await _certified(context, read)
     if read.members is not None:
         for field in ("member", "neighbors", "previous", "group"):
             if getattr(read, field) not in (None, 0):
@@ -147,6 +151,21 @@ async def _read(context: Context, read: Read, after: str | None) -> object:
             services, placed, read.member, read.neighbors, previous=read.previous, group=read.group
         )
     return await page_answer(services, await _window(context, read, after), read.limit, read.group)
+
+
+async def _certified(context: Context, read: Read) -> FinalMemberAnswer:
+    """Look up a member in final standings, which `after` does not affect."""
+    context.caller.check_board(read.board)
+    if read.member is None or read.window is None:
+        field = "member" if read.member is None else "window"
+        raise Malformed("required with `final`", field=field)
+    for field in ("members", "neighbors", "previous"):
+        if getattr(read, field):
+            raise Malformed("cannot be combined with `final`", field=field)
+    request = ShowFinalMember(
+        board=read.board, window=read.window, member=read.member, group=read.group
+    )
+    return await final_member_answer(context.services, request)
 
 
 async def _members(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:

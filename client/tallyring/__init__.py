@@ -2,6 +2,7 @@
 
 from tallyring.answers import (
     Among,
+    Band,
     Board,
     BoardOptions,
     Column,
@@ -26,6 +27,7 @@ from tallyring.errors import (
     BoardConflict,
     Busy,
     FeatureUnsupported,
+    FinalChanged,
     Forbidden,
     Fork,
     GrowOnly,
@@ -36,6 +38,7 @@ from tallyring.errors import (
     Malformed,
     MemberErased,
     NoKeys,
+    NotCertified,
     NotCounted,
     NotRanked,
     NotReplicated,
@@ -57,6 +60,7 @@ from tallyring.errors import (
     Unreachable,
     WindowClosed,
 )
+from tallyring.finals import Final, FinalEntry, FinalPage, FinalRank, Finals, GroupPlace
 from tallyring.importing import Result
 from tallyring.tally import Tally
 
@@ -64,6 +68,7 @@ __all__ = [
     "Among",
     "AsyncClient",
     "BadCertificate",
+    "Band",
     "Board",
     "BoardConflict",
     "BoardOptions",
@@ -74,8 +79,15 @@ __all__ = [
     "Definition",
     "Entry",
     "FeatureUnsupported",
+    "Final",
+    "FinalChanged",
+    "FinalEntry",
+    "FinalPage",
+    "FinalRank",
+    "Finals",
     "Forbidden",
     "Fork",
+    "GroupPlace",
     "GrowOnly",
     "Imported",
     "Internal",
@@ -85,6 +97,7 @@ __all__ = [
     "Malformed",
     "MemberErased",
     "NoKeys",
+    "NotCertified",
     "NotCounted",
     "NotRanked",
     "NotReplicated",

@@ -107,6 +107,7 @@ class RankedEntry:
     rounded: str | None = None
     clamped: bool = False
     profile: Profile | None = None
+    band: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +145,7 @@ class Rank(Read):
     data: Any = None
     rounded: str | None = None
     neighbors: Sequence[RankedEntry] = ()
+    band: str | None = None
     clamped: bool = False
     profile: Profile | None = None
 
@@ -216,6 +218,16 @@ class Column(TypedDict, total=False):
     decimals: int
 
 
+class Band(TypedDict, total=False):
+    """A named range of ranks, with exactly one bound."""
+
+    name: Required[str]
+    top: int
+    top_percent: float
+    bottom: int
+    bottom_percent: float
+
+
 class BoardOptions(TypedDict, total=False):
     """A board's optional fields. A window without settings may be given by its name alone."""
 
@@ -233,6 +245,7 @@ class BoardOptions(TypedDict, total=False):
     decimals: int | None
     columns: Sequence[Column] | None
     best_of: int | None
+    bands: Sequence[Band] | None
 
 
 class Definition(BoardOptions):

@@ -7,12 +7,16 @@ from typing import Any, Required, TypeAlias, TypedDict
 
 from tallyring.answers import Among, Page, Rank, answer
 from tallyring.errors import NotRanked, Refused, Unavailable, UnknownBoard, UnknownWindow, refusal
+from tallyring.finals import FinalRank, placed
 
 READS_PATH = "/v1/ranks"
 
 
 class ReadRequest(TypedDict, total=False):
-    """One read: the rank of `member`, the ranks among `members`, or the top `limit` members."""
+    """One read: the rank of `member`, the ranks among `members`, or the top `limit` members.
+
+    With `final`, the certified result of `member`.
+    """
 
     board: Required[str]
     window: str | None
@@ -21,9 +25,10 @@ class ReadRequest(TypedDict, total=False):
     members: Sequence[str]
     limit: int
     profiles: bool
+    final: bool
 
 
-ReadResult: TypeAlias = Page | Rank | Among | Refused
+ReadResult: TypeAlias = Page | Rank | Among | FinalRank | Refused
 
 
 def result_of(document: Mapping[str, Any], *, includes_after: bool) -> ReadResult:
@@ -34,6 +39,8 @@ def result_of(document: Mapping[str, Any], *, includes_after: bool) -> ReadResul
             return error
         detail = f"the write of `after` has not arrived, and may change this: {error.detail}"
         return refusal({"code": "too_stale", "detail": detail, "definite": True}, 503)
+    if "hash" in document:
+        return placed(FinalRank, document)
     fields = {**document, "includes_after": includes_after}
     if "member" in document:
         return answer(Rank, fields)

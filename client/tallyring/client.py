@@ -48,6 +48,7 @@ from tallyring.errors import (
     Unreachable,
     refusal,
 )
+from tallyring.finals import Final, FinalPage, FinalRank, Finals, final_page, finals_page, placed
 from tallyring.importing import Result, import_rows
 from tallyring.profiles import Profiles, profile_time, send_profiles
 from tallyring.tally import Tally
@@ -427,6 +428,57 @@ class AsyncClient:
         """Send up to 100 reads in one request. A read that fails is returned as its error."""
         batch = await self._read(after, "POST", READS_PATH, {}, {"reads": list(reads)})
         return [result_of(each, includes_after=batch["includes_after"]) for each in batch["reads"]]
+
+    async def final_rank(
+        self,
+        board: str,
+        window: str,
+        member: str,
+        *,
+        group: str | None = None,
+        version: int | None = None,
+        generation: int | None = None,
+    ) -> FinalRank:
+        """A member's certified rank, score and band; or NotCertified, or NotRanked."""
+        query = {"group": group, "version": version, "generation": generation}
+        path = "boards", board, "windows", window, "final", member
+        return placed(FinalRank, await self._get(query, *path))
+
+    async def final_top(
+        self,
+        board: str,
+        window: str,
+        *,
+        group: str | None = None,
+        limit: int = 10,
+        offset: int = 0,
+        version: int | None = None,
+        generation: int | None = None,
+    ) -> FinalPage:
+        """A page of certified standings, overall or of a `group` such as `country:DE`."""
+        query: Query = {"group": group, "limit": limit, "offset": offset}
+        query = {**query, "version": version, "generation": generation}
+        return final_page(await self._get(query, "boards", board, "windows", window, "final"))
+
+    async def finals(
+        self, cursor: str | None = None, *, board: str | None = None, limit: int = 100
+    ) -> Finals:
+        """The certified and revised standings after a cursor. Deduplicate them by `id`."""
+        query = {"cursor": cursor, "board": board, "limit": limit}
+        return finals_page(await self._get(query, "finals"))
+
+    async def final_pages(self, final: Final, *, limit: int = PAGE) -> AsyncGenerator[FinalPage]:
+        """Yield all pages of an item of the feed; FinalChanged if a region has other rows."""
+        for offset in range(0, final.members, limit):
+            page = await self.final_top(
+                final.board,
+                final.window,
+                limit=limit,
+                offset=offset,
+                version=final.version,
+                generation=final.generation,
+            )
+            yield final.checked(page)
 
     async def counter(self, name: str, *, after: Written | str | None = None) -> int:
         """A counter's value; 0 if it was never written."""

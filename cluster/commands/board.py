@@ -12,6 +12,7 @@ import click
 
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
+from cluster.commands.band_option import BAND_OPTION, add_bands
 from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
 from cluster.commands.corrections import remove_score, set_score
@@ -50,6 +51,7 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
 
     def decorate(command: Command) -> Command:
         for option in (
+            BAND_OPTION,
             click.option(
                 "--best-of", type=int, help="With --keep-results: count only the best N results."
             ),
@@ -112,6 +114,7 @@ def _fields(
     grow_only: bool,
     windows: tuple[str, ...],
     columns: tuple[str, ...] = (),
+    bands: tuple[str, ...] = (),
     rate: str | None,
     keep_results: bool,
     **others: Any,
@@ -126,6 +129,7 @@ def _fields(
     definition["columns"] = [parse_column(text) for text in columns] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
+    add_bands(definition, bands)
     return _given(definition | ranges)
 
 
@@ -225,7 +229,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @click.option(
     "--unset",
     multiple=True,
-    type=click.Choice(("ties", "score", "add", "rate", "grow-only", "key-retention")),
+    type=click.Choice(("ties", "score", "add", "rate", "bands", "grow-only", "key-retention")),
     help="Restore this option's default; 'score' is --min and --max, 'add' both --add bounds.",
 )
 @dry_run_option

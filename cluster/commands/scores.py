@@ -249,13 +249,15 @@ def _of_window(board: str, answer: dict[str, Any]) -> str:
 def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     with_data = any(line["data"] is not None for line in lines)
     rounds = any("rounded" in line for line in lines)
-    more = [*[">rounded"] * rounds, "reached", *["data"] * with_data]
+    with_bands = any("band" in line for line in lines)
+    more = [*["band"] * with_bands, *[">rounded"] * rounds, "reached", *["data"] * with_data]
     named = any("profile" in line for line in lines)
     made = Table(">rank", "member", *["name"] * named, *score_headers(lines), *more, title=title)
     for line in lines:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
         data = data or [""] * with_data
-        cells = [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
+        cells = [safe(line.get("band") or "")] * with_bands
+        cells += [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
         made.add_row(
             str(line["rank"]),
             safe(line["member"]),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from time import monotonic
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from tallyring.redis.connection import Connection
 from tallyring.redis.layout import Topology, error, index_key, watermark_key
@@ -26,6 +26,7 @@ class BoardIndex(NamedTuple):
     estimated: bool
     rounded: bool
     previous: dict[str, dict[str, tuple[int, int]]] | None
+    bands: list[dict[str, Any]] | None
 
     def resolve(self, name: str, now_ms: int) -> str:
         """Convert a window name to the current ID. Any other text is assumed to be an ID."""

@@ -43,7 +43,13 @@ export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
 export type ReadRequest = Schemas["Read"];
-export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | Refused;
+export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
+export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
+export type Final = Schemas["FeedFinal"];
+export type Finals = Schemas["FinalsAnswer"];
+/** Selects a group and a version of final standings; by default all members and the current one. */
+export type FinalReading = { group?: string; version?: number; generation?: number };
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
   windows?: (string | Schemas["WindowSpec"])[];
@@ -558,6 +564,46 @@ export class Client {
       if (!result.code) return { ...result, includes_after };
       return !includes_after && MAY_CHANGE.includes(result.code) ? late() : refusedRead(result);
     });
+  }
+
+  /** A member's certified rank, score and band. */
+  finalRank<S = number>(
+    board: string,
+    window: string,
+    member: string,
+    query: FinalReading = {},
+  ): Promise<FinalRank<S>> {
+    const where = path("boards", board, "windows", window, "final", member);
+    return this.request("GET", where, { query });
+  }
+
+  /** A page of certified standings, overall or of a `group` such as `country:DE`. */
+  finalTop<S = number>(
+    board: string,
+    window: string,
+    given: FinalReading & { limit?: number; offset?: number } = {},
+  ): Promise<FinalPage<S>> {
+    const query = { ...given, limit: given.limit ?? 10 };
+    return this.request("GET", path("boards", board, "windows", window, "final"), { query });
+  }
+
+  /** The certified and revised standings after a cursor. Deduplicate them by `id`. */
+  finals(cursor?: string, given: { board?: string; limit?: number } = {}): Promise<Finals> {
+    return this.request("GET", path("finals"), { query: { ...given, cursor } });
+  }
+
+  /** Yield all pages of an item of the feed; throws `final_changed` if a region has other rows. */
+  async *finalPages<S = number>(final: Final, { limit = PAGE } = {}): AsyncGenerator<FinalPage<S>> {
+    const { board, window, version, generation } = final;
+    for (let offset = 0; offset < final.members; offset += limit) {
+      const page = await this.finalTop(board, window, { version, generation, limit, offset });
+      if (page.certificate.hash !== final.hash) {
+        const detail = `${window} of board ${board} has another hash than the feed listed`;
+        const problem = { code: "final_changed", detail, status: 412, definite: true };
+        throw refusedRead(problem as Schemas["Problem"]);
+      }
+      yield page as FinalPage<S>;
+    }
   }
 
   /** A counter's value; 0 if it was never written. */
