@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, TypeVar
 
-from tallyring.answers import Value, answer
+from tallyring.answers import Profile, Value, answer
 from tallyring.errors import refusal
 
 
@@ -36,6 +36,7 @@ class FinalEntry:
     reached_at: datetime | None = None
     band: str | None = None
     banned: bool = False
+    profile: Profile | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
 
 
@@ -65,6 +66,7 @@ class FinalRank(FinalVersion):
     reached_at: datetime | None = None
     band: str | None = None
     banned: bool = False
+    profile: Profile | None = None
     group: str | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
 

@@ -126,17 +126,19 @@ async def _certified_since(services: Services, since: Revision | None) -> _Certi
     return _Certified(revision, [] if changed == [] else await services.readers.read(read))
 
 
-@action("read", placement="policy")
+@action("read", boards="any", placement="policy")
 async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
     """List certified and revised final standings as a resumable feed.
 
     A cursor never skips an item. In another region or after a restore it may repeat some, so
-    deduplicate by `id`.
+    deduplicate by `id`. A token that is restricted to some boards must set `board`.
     """
     services, board = context.services, request.board
-    cursor = parse_feed_cursor(request.cursor, board)
-    if board is not None:
+    if board is None:
+        context.caller.check_all_boards()
+    else:
         board_of(services, board)
+    cursor = parse_feed_cursor(request.cursor, board)
     progress = services.process_state(_Progress)
     async with progress.lock:
         await _find_unlisted(services, progress)

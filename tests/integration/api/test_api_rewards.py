@@ -6,6 +6,7 @@ import pytest
 
 from agent.store.lock import DATABASE
 from cluster.commands.final_export import ExportError, verify
+from tests.integration.api.test_api_auth import TOKENS, call
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,
     CLOSED,
@@ -19,6 +20,7 @@ from tests.integration.fixtures.api_finals_rig import (
     raw_export,
     set_clock,
 )
+from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.file_damage import edit
 from tests.integration.fixtures.rewards_rig import certified_cup
@@ -148,6 +150,18 @@ async def test_commands_define_and_show_bands(api):
     assert "bands[0].top" in await cli.fails("board", "update", "b", "--band", "gold,top=0")
     board = await cli.answers("board", "update", "b", "--unset", "bands")
     assert not board["definition"].get("bands")
+
+
+async def test_restricted_token_reads_only_its_boards(tmp_path):
+    (tmp_path / "tokens.toml").write_text(TOKENS)
+    async with running_api(tmp_path, tokens_file="tokens.toml") as api:
+        for board in ("season-1", "other"):
+            await call(api, "boss", "PUT", f"/v1/boards/{board}", {"rule": "sum"})
+        for query, status in (("", 403), ("?board=other", 403), ("?board=season-1", 200)):
+            assert (await call(api, "season", "GET", f"/v1/finals{query}")).status == status
+        read = {"board": "other", "window": DAY, "member": "ann", "final": True}
+        response = await call(api, "season", "POST", "/v1/ranks", {"reads": [read]})
+        assert response.body["reads"][0]["code"] == "forbidden"
 
 
 async def test_feed_is_paged_and_keeps_retired_boards(api):

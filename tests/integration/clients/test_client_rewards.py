@@ -36,6 +36,14 @@ async def test_python_client(api):
         assert [(row.member, row.band) for row in page] == [("ann", "up"), ("cy", "down")]
         (ann,) = await game.read([{"board": "b", "window": DAY, "member": "ann", "final": True}])
         assert (ann.band, ann.groups["team"].total) == ("gold", 2)
+        await game.set_profile("ann", "Ann")
+
+        async def names():
+            own = await game.final_rank("b", DAY, "ann", profiles=True)
+            (first,) = await game.final_top("b", DAY, limit=1, profiles=True)
+            return [each.profile and each.profile.name for each in (own, first)]
+
+        await eventually(names, equals=["Ann", "Ann"])
         with pytest.raises(NotCertified):
             await game.final_rank("b", "day", "cy")
 
