@@ -438,9 +438,11 @@ class AsyncClient:
         group: str | None = None,
         version: int | None = None,
         generation: int | None = None,
+        profiles: bool = False,
     ) -> FinalRank:
         """A member's certified rank, score and band; or NotCertified, or NotRanked."""
         query = {"group": group, "version": version, "generation": generation}
+        query["profiles"] = "true" if profiles else None
         path = "boards", board, "windows", window, "final", member
         return placed(FinalRank, await self._get(query, *path))
 
@@ -454,10 +456,11 @@ class AsyncClient:
         offset: int = 0,
         version: int | None = None,
         generation: int | None = None,
+        profiles: bool = False,
     ) -> FinalPage:
         """A page of certified standings, overall or of a `group` such as `country:DE`."""
-        query: Query = {"group": group, "limit": limit, "offset": offset}
-        query = {**query, "version": version, "generation": generation}
+        query = {"group": group, "version": version, "generation": generation}
+        query |= {"limit": limit, "offset": offset, "profiles": "true" if profiles else None}
         return final_page(await self._get(query, "boards", board, "windows", window, "final"))
 
     async def finals(

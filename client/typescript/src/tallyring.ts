@@ -49,7 +49,12 @@ export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];
 export type Finals = Schemas["FinalsAnswer"];
 /** Selects a group and a version of final standings; by default all members and the current one. */
-export type FinalReading = { group?: string; version?: number; generation?: number };
+export type FinalReading = {
+  group?: string;
+  version?: number;
+  generation?: number;
+  profiles?: boolean;
+};
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
   windows?: (string | Schemas["WindowSpec"])[];
