@@ -20,6 +20,7 @@ from cluster.chaos.clients import Client, read_on
 from cluster.chaos.contests import Contests
 from cluster.chaos.faults import Injector
 from cluster.chaos.finals_judge import Contest, unsettled_final, wrong_finals
+from cluster.chaos.groups import GROUPED, Moves
 from cluster.chaos.histories import History
 from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
 from cluster.chaos.ledger import Ledger, Outcome
@@ -96,6 +97,7 @@ class Report:
     at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
     histories: list[History] = field(default_factory=list)
     renames: Renames = field(default_factory=Renames)
+    moves: Moves = field(default_factory=Moves)
     contests: list[Contest] = field(default_factory=list)
     wrong_finals: list[str] = field(default_factory=list)
     struck: dict[Fault, int] = field(default_factory=dict)
@@ -169,7 +171,7 @@ async def run(
     async with AsyncExitStack() as parts:
         ring, servers = await _started(options, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
-        await ring.define(spec for spec in BOARDS.values() if spec.name != COUNTERS)
+        await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
         injector = Injector(ring, servers, report.ledger, ring.folder.with_name("copies"))
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
@@ -187,6 +189,7 @@ async def run(
         await _judge_finals(contests, report)
         if report.converged_s is not None:
             report.problems += await report.renames.judge(report.ledger, ring.agents.values())
+            report.problems += await report.moves.judge(report.ledger, ring.agents.values())
         false = await asyncio.to_thread(disks.false_claims, ring.agents.values())
         report.problems += [f"{len(false)} claimed writes are missing: {false[0]}"] if false else []
     report.seconds = time.monotonic() - began_s
@@ -242,6 +245,7 @@ async def _strike(
         for operator in operators:
             group.create_task(operator.run(until))
         group.create_task(report.renames.run(report.ledger, urls, options.seed, until))
+        group.create_task(report.moves.run(report.ledger, urls, options.seed, until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
@@ -433,6 +437,7 @@ def document(report: Report) -> dict[str, Any]:
         "wrong_reads": ledger.wrong_reads,
         "histories": len(report.histories),
         "profiles": len(report.renames.writes),
+        "grouped": len(report.moves.entries),
         "finals": {
             "contests": len(report.contests),
             "certified": sum(bool(contest.served) for contest in report.contests),

@@ -80,6 +80,7 @@ class Batch:
             assert isinstance(group.entries, list)
             assert isinstance(group.indexes, list)
             group.entries.append(self._entry(figure))
+            group.entries[-1].groups = dict(figure.groups) or None
             group.indexes.append(index)
         if figures[0].imported:
             return ImportResults(groups[figures[0].board], dry_run=False)

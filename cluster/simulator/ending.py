@@ -296,6 +296,7 @@ class Ending:
                 problems.append(f"a{place.index} and a{first.index} have different boards")
             problems += world.keyed.problems(f"a{place.index}", cells)
             problems += world.corrections.problems(f"a{place.index}", cells)
+            problems += world.groups.problems(f"a{place.index}", cells)
             problems += world.profiles.problems(f"a{place.index}", cells)
             problems += world.actors.problems(f"a{place.index}", cells)
             if world.settings.keeps:
@@ -336,7 +337,8 @@ def score_problems(agent: SimulatedAgent, history: History, seen: Counter[str]) 
                 kinds = Counter(slot[:1] for slot, _ in slots)
                 seen["result outside the best"] += kinds[b"K"] - kinds[b"X"] > definition.best_of
                 seen["retraction with best_of"] += kinds[b"X"]
-            if definition.rule != "sum" or definition.results:
+            only_groups = all(slot[:1] in b"QUY" for slot, _ in slots)
+            if definition.rule != "sum" or definition.results or only_groups:
                 continue
             loaded = agent.disk.load(ReadSet(totals={(space, member)})).totals[space, member]
             kept = definition.scoring.standing(loaded)

@@ -27,6 +27,7 @@ class Figure:
 
     actor, present: on boards that count actors; the actor of the rest is nobody.
     imported: it is sent as an imported result, in a request of its own.
+    groups: the groupings that it names, each with its value.
     """
 
     board: str
@@ -40,6 +41,7 @@ class Figure:
     actor: str | None = None
     present: bool = True
     imported: bool = False
+    groups: tuple[tuple[str, str | None], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -345,6 +347,7 @@ def _figure(figure: Figure) -> str:
     key = "" if figure.key is None else f" (key {figure.key})"
     at = "" if figure.at_ms is None else f" of {figure.at_ms - START_MS} ms"
     at += ", imported" if figure.imported else ""
+    at += f" in {dict(figure.groups)}" if figure.groups else ""
     actor = ""
     if figure.actor is not None:
         actor = f" {'by' if figure.present else 'no more by'} {figure.actor}"

@@ -34,7 +34,7 @@ from cluster.simulator.events import Contrary, Moderate
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
 COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
-ENTRY_KINDS = b"+-MLCKHFOPN"
+ENTRY_KINDS = b"+-MLCKHFOPNQU"
 
 
 def keep(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:

@@ -18,6 +18,7 @@ from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.batch import Batch, Windows
 from cluster.simulator.corrections import Corrections
 from cluster.simulator.events import Figure, Writes
+from cluster.simulator.groups import Groups
 from cluster.simulator.history import BEST, LATEST, History, show
 from cluster.simulator.keyed import Applied, KeyedEntries
 
@@ -40,6 +41,7 @@ class Requests:
         self._seen = seen
         self._keyed = keyed
         self._actors = actors
+        self.groups = Groups(history, seen)
 
     def send(self, agent: SimulatedAgent, event: Writes, now_ms: int) -> list[str]:
         """Commit all requests of the event as one batch; what is wrong with the answers."""
@@ -49,6 +51,10 @@ class Requests:
         if "fails" in event.disk:  # so that it fails with these requests, and nothing else
             agent.settle(now_ms)
         agent.settle_boards(now_ms)
+        held: Mapping[Key, Value] = {}
+        if any(figure.groups for figures in event.requests for figure in figures):
+            agent.settle(now_ms)  # the oracle needs the cells that the entries meet
+            held = dict(agent.disk.values())
         records = {key for key in agent.disk.values() if plain.is_record(key)}
         before = len(agent.disk.own_rows)
         batch = Batch(agent, now_ms)
@@ -64,6 +70,7 @@ class Requests:
         outcome.lost = event.disk == "fails"
         for figures, answer in zip(event.requests, answers, strict=True):
             outcome.answered(figures, answer)
+        outcome.problems += self.groups.entered(batch, outcome.stored, held)
         return outcome.problems + outcome.cell_problems()
 
 
@@ -98,6 +105,7 @@ class _Outcome:
         self._scores: dict[MemberKey, tuple[Definition, int | None]] = {}
         self._flags: dict[Key, bool] = {}
         self.fresh: set[Key] = set()
+        self.stored: list[tuple[Figure, Windows]] = []
         self.lost = False
         self.problems: list[str] = []
 
@@ -253,6 +261,7 @@ class _Outcome:
         """Take an entry into the history; whether it was counted now. `note`: its answer's."""
         definition, windows = self._batch.definition(figure.board), self._windows(figure)
         member = figure.member.encode()
+        self.stored.append((figure, windows))
         for space in windows.open.values():
             self._history.boards[space] = definition
             if note is None:

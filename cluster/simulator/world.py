@@ -79,6 +79,7 @@ class World:
         self._requests = Requests(
             self.history, self.seen, self.keyed, self.actors, self.corrections
         )
+        self.groups = self._requests.groups
         self.profiles = Profiles(self.history, self.seen)
         self.newer = NewerAgent(self.history)
         self.sketches = Sketches(self.history, settings.omit)
