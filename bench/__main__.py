@@ -22,6 +22,7 @@ from bench.expiry import expiry, maintenance
 from bench.figures import Figure, show
 from bench.footprint import footprint
 from bench.game import game
+from bench.groups import groups as groupings
 from bench.imports import imports
 from bench.load import LoadError
 from bench.lookups import lookups
@@ -48,6 +49,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "catch-up": catch_up,
     "outage": outage,
     "reads": reads,
+    "groups": groupings,
     "profiles": profiles,
     "lookups": lookups,
 }
