@@ -102,7 +102,7 @@ class ProjectionSection:
     """[projection]: how Redis is kept up to date."""
 
     batch_members_max: int = 500
-    interval_s: float = 0.1
+    interval_s: float = 0.02
     check_s: float = 1.0
     lease_s: float = 4.0
     sliding_s: float = 60.0

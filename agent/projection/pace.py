@@ -11,7 +11,7 @@ from agent.config import ProjectionSection
 from agent.projection.conditional_writer import RENEWALS
 
 REST_TIMES, REST_MAX_S = 2.0, 0.25  # after a turn, a rest of so many times what it took
-REST_PER_COMMIT_S = 0.02  # up to `projection.interval_s`
+REST_PER_COMMIT_S, BATCHING_MAX_S = 0.02, 0.1
 READER_POLL_S = 0.02  # between reads of another agent's watermark, while a reader waits for it
 
 
@@ -70,17 +70,18 @@ class Pace:
         return True
 
     async def pause(self) -> None:
-        """Rest after a turn, then wait for a commit, at most `look_s` in all.
+        """Wait for a commit, at most `look_s` and at least `interval_s` after the last turn.
 
         A turn costs about as much as a hundred increments, so commits share one under load: the
-        rest grows with the commits of the last turn, up to `interval_s`. A waiting reader cancels
-        that growth. The rest also grows with the turn's duration, which covers a busy CPU.
+        rest grows with the commits of the last turn, unless a reader waits. It also grows with the
+        turn's duration, which covers a busy CPU.
         """
         clock, interval_s = asyncio.get_running_loop().time, self._section.interval_s
         ended_s = clock()
-        batching_s = min(interval_s, self.look_s, REST_PER_COMMIT_S * self._turn_commits)
+        shared_s = REST_PER_COMMIT_S * self._turn_commits if self._turn_commits > 1 else 0.0
+        batching_s = min(shared_s, BATCHING_MAX_S, self.look_s)
         busy_s = min(REST_MAX_S, REST_TIMES * (ended_s - self._began_s))
-        await asyncio.sleep(max(busy_s, min(interval_s, REST_PER_COMMIT_S)))
+        await asyncio.sleep(max(busy_s, interval_s))
         if not self._waiters and clock() < ended_s + batching_s:
             await is_set_within(self._asked, ended_s + batching_s - clock())
         if not self._woken.is_set():

@@ -8,7 +8,7 @@ from agent.config import ProjectionSection
 from agent.projection.pace import REST_PER_COMMIT_S, Pace
 
 HOUR_S = 3_600
-SLOW = ProjectionSection(interval_s=HOUR_S, check_s=HOUR_S, lease_s=4 * HOUR_S)
+SLOW = ProjectionSection(check_s=HOUR_S, lease_s=4 * HOUR_S)
 MANY = round(HOUR_S / REST_PER_COMMIT_S)
 
 
@@ -22,16 +22,29 @@ def after_turn(commits, pace=None):
     return pace
 
 
-async def test_occasional_commit_is_projected_without_the_interval():
+@pytest.fixture
+def endless_batching(monkeypatch):
+    monkeypatch.setattr("agent.projection.pace.BATCHING_MAX_S", HOUR_S)
+
+
+async def test_interval_is_the_minimum_even_for_one_commit_and_a_reader():
+    pace = after_turn(1, Pace(ProjectionSection(interval_s=HOUR_S)))
+    with pace.waiting(), pytest.raises(TimeoutError):
+        await asyncio.wait_for(pace.pause(), 10 * REST_PER_COMMIT_S)
+
+
+@pytest.mark.usefixtures("endless_batching")
+async def test_occasional_commit_is_not_batched():
     pace = after_turn(1, after_turn(MANY))
     await asyncio.wait_for(pace.pause(), 30)
 
 
-async def test_rest_is_limited_by_the_interval():
-    pace = after_turn(MANY, Pace(ProjectionSection(check_s=HOUR_S, lease_s=4 * HOUR_S)))
+async def test_batching_is_limited():
+    pace = after_turn(MANY)
     await asyncio.wait_for(pace.pause(), 30)
 
 
+@pytest.mark.usefixtures("endless_batching")
 async def test_reader_ends_the_rest_under_sustained_writes():
     pace = after_turn(MANY)
     pause = asyncio.create_task(pace.pause())
