@@ -5,10 +5,12 @@ Each kind is one frozen dataclass beside its subject. The store knows none of th
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
+
+import msgspec
 
 from agent.boards.rules.base import Note, ReadSet, Standing
 from agent.crdt.cell import Row
@@ -18,8 +20,7 @@ from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
 
 
-@dataclass(frozen=True, slots=True)
-class Written:
+class Written(msgspec.Struct, frozen=True):
     """Answer to a Write: by group, the member's scores after each entry, by window.
 
     notes: by group and place in it, what else is to be said of an entry.
@@ -87,7 +88,7 @@ Answer: TypeAlias = Written | Corrected | Discounted | Imported | bool | Merged 
 """A bool: whether anything changed."""
 
 
-class Operation(ABC):
+class Operation:  # not an ABC, whose `isinstance` would slow every write
     """One change of an agent's state. A subclass says what differs from the answers here."""
 
     __slots__ = ()

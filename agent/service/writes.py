@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 
 from msgspec import UNSET, UnsetType
 
@@ -48,9 +48,9 @@ async def submit_one(
         raise
 
 
-async def submit(
+def submit(
     services: Services, request: WriteRequest, *groups: Group, refused: Sequence[EntryError] = ()
-) -> Counted:
+) -> Awaitable[Counted]:
     """Commit entries, atomically within each shard unless the request is `partial`.
 
     Args:
@@ -64,7 +64,7 @@ async def submit(
     if ack not in ("local", "replicated"):
         raise Malformed(f"expected 'local' or 'replicated', got {ack[:20]!r}", field="ack")
     options = WriteOptions(request.data_format, request.partial, ack != "local")
-    return await write(services, groups, options, refused)
+    return write(services, groups, options, refused)
 
 
 def listed_problems(

@@ -135,7 +135,7 @@ class CommitQueue:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
             raise Unavailable("busy", why, hint=hint, retry_after_s=wait_s)
-        if isinstance(operation, Write) and cost > COUNTED_BESIDE_COST_MIN and self._readers:
+        if cost > COUNTED_BESIDE_COST_MIN and isinstance(operation, Write) and self._readers:
             lane.cost += cost
             try:
                 async with self._counting:  # the next one is to see what this one changes
