@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from binascii import crc_hqx
 from dataclasses import replace
+from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -46,6 +47,7 @@ def config_of(config: Config, shard: int) -> Config:
     )
 
 
+@lru_cache(1_024)  # several times per call between shards
 def url_of(machine: str, shard: int) -> str:
     """The URL of a shard on a machine, by that of shard 0."""
     parts = urlsplit(machine.rstrip("/"))

@@ -13,6 +13,7 @@ import hashlib
 import hmac
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 from agent.errors import ConfigError
@@ -28,6 +29,7 @@ def name_of_secret(secret: bytes) -> str:
     return hashlib.blake2b(secret, digest_size=4, person=b"tallyring secret").hexdigest()
 
 
+@lru_cache(256)  # both ends need it for every call between shards
 def shard_token(secret: bytes, region: str, ring: str) -> str:
     """By which a shard knows requests of the region's others that are meant for it.
 

@@ -24,7 +24,8 @@ async def dispatch(region: Region, name: str, body: bytes) -> bytes:
     kind = CALLS.get(name.removeprefix(VERSION)) if name.startswith(VERSION) else None
     if kind is None:
         raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
-    results = await asyncio.gather(*(kind.answer(region, each) for each in _requests.decode(body)))
+    calls = [kind.answer(region, request) for request in _requests.decode(body)]
+    results = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)
     return msgspec.msgpack.encode(results)
 
 

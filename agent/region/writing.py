@@ -94,6 +94,7 @@ DATA_DECODERS: dict[str, Callable[[msgspec.Raw], Any]] = {
     "application/msgpack": msgspec.msgpack.Decoder().decode,
 }
 _member_of = attrgetter("member")
+_entry_fields = attrgetter(*Entry.__struct_fields__)
 _bytes = msgspec.msgpack.Decoder(bytes | None)
 
 
@@ -199,6 +200,8 @@ async def _count_in_shards(
         request = ShardEntries(sent, media, partial, replicated)
         return await SHARD_COUNT.ask(shards, shard, request, waits=replicated)
 
+    if len(parts) == 1 and not partial:  # nothing to merge
+        return await count(*parts)
     outcomes = await asyncio.gather(*map(count, parts), return_exceptions=True)
     places = {shard: [at for part in parts[shard] for at in part[2]] for shard in parts}
     return _merged(dict(zip(parts, outcomes, strict=True)), places, groups)
@@ -209,7 +212,7 @@ def sendable(entry: Entry) -> Entry:
 
     msgpack has no integers beyond 64 bits. The greatest that it has is refused just so.
     """
-    sent = Entry(*(getattr(entry, field) for field in Entry.__struct_fields__))
+    sent = Entry(*_entry_fields(entry))
     if sent.data is not None:
         sent.data = bytes(memoryview(sent.data.raw))
     for field in ("add", "score", "at"):
