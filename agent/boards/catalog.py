@@ -121,12 +121,17 @@ class Board(CountedBoard):
     opens: Mapping[str, int] = field(default_factory=dict)
     overruled: tuple[Overruled, ...] = ()
     cells: BoardCells = field(default_factory=dict)
+    _scoring: ScoringRule | None = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        """Build the rule once: every write, read and projection step uses it."""
+        object.__setattr__(self, "_scoring", self.definition and self.definition.scoring)
 
     @property
     def scoring(self) -> ScoringRule:
         """The rule of a board in use: see `Definition.scoring`."""
-        assert self.definition is not None
-        return self.definition.scoring
+        assert self._scoring is not None
+        return self._scoring
 
     @property
     def space(self) -> bytes:

@@ -200,7 +200,7 @@ def take_effect(batch: WriteBatch, effect: Effect) -> None:
     batch.implied |= effect.implied
     batch.totals.update(effect.totals)
     if effect.hlc != batch.state.hlc:
-        batch.state = replace(batch.state, hlc=effect.hlc)
+        batch.state = batch.state.updated(hlc=effect.hlc)
 
 
 def coalesced(operations: Sequence[Operation]) -> list[Operation]:

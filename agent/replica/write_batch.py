@@ -6,7 +6,7 @@ Operations read from it and write to it; `outcome` is what the store commits.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 from agent.boards.finals import PASSING_KINDS
@@ -302,13 +302,13 @@ class WriteBatch:
     def retire(self, cause: Cause, detail: str) -> None:
         """Retire this agent's incarnation, unless it is retired already."""
         if self.state.retired_because is None:
-            self.state = replace(self.state, retired_because=Retirement(cause, detail))
+            self.state = self.state.updated(retired_because=Retirement(cause, detail))
 
     def fence(self, inc: int, boot: Boot) -> bool:
         """Remember the newest process of an incarnation; returns whether this is newer."""
         if boot <= self.state.fences.get(inc, NO_BOOT):
             return False
-        self.state = replace(self.state, fences={**self.state.fences, inc: boot})
+        self.state = self.state.updated(fences={**self.state.fences, inc: boot})
         return True
 
     def keeps_out(self, row: Row) -> bool:
@@ -340,14 +340,13 @@ class WriteBatch:
         if self.wrote or (self.accepted and state.numbered_lsn < lsn):
             seq = self.own_seq
             vv = {**state.vv, state.inc: seq}
-            state = replace(state, seq=seq, vv=vv, numbered_lsn=lsn)
+            state = state.updated(seq=seq, vv=vv, numbered_lsn=lsn)
         cells = self.loaded.cells
         deleted = [row for key in self.deleted if (row := cells.get(key)) is not None]
         if spaces or deleted:
             has_policy = not _POLICY_SPACES.isdisjoint(spaces)
             policy = [row for row in rows if row[0] in _POLICY_SPACES] if has_policy else []
-            state = replace(
-                state,
+            state = state.updated(
                 records=state.records + self.more_records,
                 lsn=lsn,
                 catalog=state.catalog.with_rows(policy),

@@ -18,7 +18,7 @@ import msgspec
 from agent.boards.rules.add_range import AddLimits
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.boards.windows.retention_marks import RetentionMarks
-from agent.boards.windows.routing import CountedSeries, Routes, WindowRouting
+from agent.boards.windows.routing import CountedSeries, RouteCache, Routes, WindowRouting
 from agent.crdt import discount
 from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
@@ -91,6 +91,9 @@ class CountedBoard:
     counted: tuple[CountedSeries, ...]
     has_adjusted_registers: bool = field(default=False, kw_only=True)
     has_removals: bool = field(default=False, kw_only=True)
+    route_cache: RouteCache = field(
+        default_factory=RouteCache, init=False, repr=False, compare=False
+    )
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -144,7 +147,7 @@ class Writer:
 
     def routing(self, board: CountedBoard) -> WindowRouting:
         """Finds the windows for its entries on a board."""
-        return WindowRouting(board.counted, self.marks, self.agent, self.now_ms)
+        return WindowRouting(board.counted, self.marks, self.agent, self.now_ms, board.route_cache)
 
     def routed(
         self, board: CountedBoard, entries: Iterable[Entry]

@@ -77,9 +77,10 @@ class RetentionMarks:
     each series, so what is changed a row at a time is copied once.
 
     newest_ms: no window that ends later has a mark.
+    revision: replaced by every change, so that what is derived from the marks can be cached.
     """
 
-    __slots__ = ("_by_kind", "_collected", "newest_ms")
+    __slots__ = ("_by_kind", "_collected", "newest_ms", "revision")
 
     def __init__(self) -> None:
         self._by_kind: dict[Kind, dict[bytes, Mapping[str, RetentionMark]]] = {
@@ -87,6 +88,7 @@ class RetentionMarks:
         }
         self._collected: dict[bytes, str] = {}
         self.newest_ms = 0
+        self.revision = object()
 
     def copy(self) -> RetentionMarks:
         """The same marks, for `take`."""
@@ -114,6 +116,7 @@ class RetentionMarks:
         mark = RetentionMark(window, row.major, row.inc, row.seq)
         by_agent = series[row.member] = {**series.get(row.member, {}), name_of(row.slot): mark}
         self.newest_ms = max(self.newest_ms, row.major)
+        self.revision = object()
         if row.slot[0] == Kind.COLLECTED:
             self._collected[row.member] = max(other.window for other in by_agent.values())
 

@@ -3,17 +3,17 @@
 A window takes entries until its grace is over by this agent's clock. It takes none once this agent
 has closed it (peers rely on the close mark: retention_marks.py) or once it is collected. A window
 that was added to a running board takes none before it opens. The routes of the last entry are
-reused for all times between the nearest bounds.
+reused for all times between the nearest bounds, and by later batches until a window closes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from agent.boards.windows.retention_marks import RetentionMarks
-from agent.boards.windows.series import Series, Window
+from agent.boards.windows.series import NEVER_MS, Series, Window
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
 
 
@@ -68,6 +68,23 @@ class Routes(NamedTuple):
 _NOWHERE = Routes((), (), 0, 0)
 
 
+class _Found(NamedTuple):
+    """Routes that hold for one agent and revision of the marks, during a range of its clock."""
+
+    routes: Routes = _NOWHERE
+    marks_revision: object = None
+    agent: str = ""
+    since_ms: int = 0
+    until_ms: int = 0
+
+
+@dataclass(slots=True)
+class RouteCache:
+    """The routes that were last found on a board. Threads may share it."""
+
+    found: _Found = field(default_factory=_Found)
+
+
 @dataclass(slots=True)
 class WindowRouting:
     """Finds the windows for the entries of one batch on one board.
@@ -75,12 +92,14 @@ class WindowRouting:
     counted: the series of that board.
     agent: whose close marks count.
     now_ms: this agent's clock.
+    cache: must be used with the same `counted` only.
     """
 
     counted: Iterable[CountedSeries]
     marks: RetentionMarks
     agent: str
     now_ms: int
+    cache: RouteCache = field(default_factory=RouteCache)
     _last: Routes = _NOWHERE
 
     def at(self, at_ms: int) -> Routes:
@@ -88,10 +107,19 @@ class WindowRouting:
         last = self._last
         if last.from_ms <= at_ms < last.to_ms:
             return last
-        self._last = routes = self._find(at_ms)
-        return routes
+        found = self.cache.found
+        if not (
+            found.routes.from_ms <= at_ms < found.routes.to_ms
+            and found.since_ms <= self.now_ms < found.until_ms
+            and found.marks_revision is self.marks.revision
+            and found.agent == self.agent
+        ):
+            found = self.cache.found = self._find(at_ms)
+        self._last = found.routes
+        return found.routes
 
-    def _find(self, at_ms: int) -> Routes:
+    def _find(self, at_ms: int) -> _Found:
+        until_ms = NEVER_MS
         taking: list[Route] = []
         closed: list[Route] = []
         from_ms, to_ms = TIME_MS_MIN, TIME_MS_MAX + 1
@@ -104,12 +132,16 @@ class WindowRouting:
             from_ms, to_ms = max(from_ms, window.start_ms), min(to_ms, window.end_ms)
             if window.start_ms < counted.opens_ms:
                 continue
+            closes_ms = counted.series.closes_ms(window)
+            if closes_ms > self.now_ms:
+                until_ms = min(until_ms, closes_ms)
             over = (
-                counted.series.closes_ms(window) <= self.now_ms
+                closes_ms <= self.now_ms
                 or self.marks.closed_by(self.agent, counted.marks, window.id)
                 or window.id <= self.marks.collected(counted.marks)
             )
             shape = counted.prefix[-8:]
             route = Route(window.id, counted.space_of(window), shape, counted.shown)
             (closed if over else taking).append(route)
-        return Routes(tuple(taking), tuple(closed), from_ms, to_ms)
+        routes = Routes(tuple(taking), tuple(closed), from_ms, to_ms)
+        return _Found(routes, self.marks.revision, self.agent, self.now_ms, until_ms)
