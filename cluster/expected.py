@@ -32,6 +32,7 @@ class BoardSpec:
     score: tuple[int, int] | None = None
     windows: tuple[WindowSpec, ...] = EVER
     key_retention: str | None = None
+    groupings: tuple[str, ...] = field(default=(), kw_only=True)
 
     def document(self) -> dict[str, Any]:
         """The body of the PUT that defines it."""
@@ -44,6 +45,8 @@ class BoardSpec:
             document["windows"] = [window.document() for window in self.windows]
         if self.key_retention is not None:
             document["key_retention"] = self.key_retention
+        if self.groupings:
+            document["groups"] = [{"name": name} for name in self.groupings]
         return document
 
     def shown(self, number: int) -> Any:
@@ -104,6 +107,7 @@ class Entry(NamedTuple):
 
     number: its `add` or `score`; 0 where an `actor` does something to the member.
     key: counts it once, however often and wherever it is sent.
+    groups: the member's group, by grouping.
     """
 
     board: str
@@ -114,6 +118,7 @@ class Entry(NamedTuple):
     key: str | None = None
     actor: str | None = None
     present: bool = True
+    groups: Mapping[str, str] | None = None
 
 
 class Place(NamedTuple):
@@ -143,11 +148,15 @@ class _Total:
 
 @dataclass(slots=True)
 class _Tally:
-    """What one window of a board must hold, by member; one of the three, by the board's rule."""
+    """What one window of a board must hold, by member; one of the three, by the board's rule.
+
+    groups: by grouping and member, the time and the group of the latest entry that names one.
+    """
 
     sums: dict[str, _Total] = field(default_factory=dict)
     kept: dict[str, tuple[int, int]] = field(default_factory=dict)
     actors: dict[str, set[str]] = field(default_factory=dict)
+    groups: dict[str, dict[str, tuple[int, str]]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -211,6 +220,21 @@ class Expectation:
         rows += [(member, len(actors), 0) for member, actors in tally.actors.items()]
         return ranked(self.boards[board], rows, window)
 
+    def group_places(
+        self, board: str, grouping: str, window: Window = ALL
+    ) -> dict[str, list[Place]]:
+        """By group, its members in the window's order, ranked among themselves."""
+        latest = self._tallies.get(board, {}).get(window, _Tally()).groups.get(grouping, {})
+        groups: dict[str, list[Place]] = {}
+        ranks: dict[tuple[str, int], int] = {}  # a shared rank stays shared within a group
+        for place in self.places(board, window):
+            if place.member in latest:
+                _, group = latest[place.member]
+                places = groups.setdefault(group, [])
+                rank = ranks.setdefault((group, place.rank), len(places) + 1)
+                places.append(place._replace(rank=rank))
+        return groups
+
     def actors(self, board: str, window: Window = ALL) -> dict[str, set[str]]:
         """By member, the actors that are there, on a `distinct` or `unique` board."""
         return self._tallies.get(board, {}).get(window, _Tally()).actors
@@ -218,6 +242,9 @@ class Expectation:
 
 def _count(spec: BoardSpec, entry: Entry, tally: _Tally) -> None:
     """Count one entry in one window."""
+    for grouping, group in (entry.groups or {}).items():
+        latest, named = tally.groups.setdefault(grouping, {}), (entry.at_ms, group)
+        latest[entry.member] = max(named, latest.get(entry.member, named))
     if spec.rule == "sum":
         total = tally.sums.get(entry.member)
         if total is None:

@@ -22,6 +22,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from agent import event_loop
 from cluster.checker.actors import LIKES, SIGMA, SIGMAS, UNIQUES
 from cluster.checker.finals import FINALS
+from cluster.checker.groups import GROUPS
 from cluster.checker.scores import COUNTERS, GONE, SUBJECTS, Verdict
 from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, show_table
 from cluster.demo import replay
@@ -180,6 +181,7 @@ async def _stay(ring: LocalRing, options: Options, console: Console) -> None:
     ]
     if options.workload.pace is not None:
         lines.append(f"curl '{last.url}{path}?window=month:2013-12&limit=5'")
+        lines.append(f"curl '{last.url}/v1/boards/miles/entries?group=carrier:UA&limit=5'")
     port = last.redis_url.rpartition(":")[2].partition("/")[0]
     read = "zrange" if spec.low else "zrevrange"
     redis = (
@@ -203,7 +205,7 @@ async def _stay(ring: LocalRing, options: Options, console: Console) -> None:
     await stop.wait()
 
 
-ORDER = (*SUBJECTS.values(), GONE, FINALS, COUNTERS, LIKES, UNIQUES)
+ORDER = (*SUBJECTS.values(), GROUPS, GONE, FINALS, COUNTERS, LIKES, UNIQUES)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -244,6 +246,7 @@ def document(result: Result) -> dict[str, Any]:
         "board_times": [_time(ms) for ms in result.times] if result.times else None,
         "likes": asdict(result.taps) if result.taps else None,
         "finals": [asdict(final) for final in result.finals],
+        "groups": [asdict(group) for group in result.groups],
         "uniques": {**asdict(result.estimates), "allowed": SIGMAS * SIGMA},
         "check": {
             "equal": result.verdict.equal,
@@ -268,6 +271,8 @@ def _quantiles(latencies: Latencies) -> dict[str, Any]:
 def show(result: Result, console: Console) -> None:
     """Print the result as tables, with everything that was wrong."""
     tables = [_happened(result), _compared(result.verdict)]
+    if result.groups:
+        tables.append(_groups(result))
     if result.finals:
         tables.append(_finals(result))
     for shown in tables:
@@ -364,6 +369,15 @@ def _compared(verdict: Verdict) -> Table:
         made.add_row(name, f"{part.things:,}", f"{part.compared:,}", result)
     result = "all correct" if verdict.equal else f"{verdict.differences:,} DIFFERENCES"
     made.add_row("", "", f"{verdict.compared:,}", result)
+    return made
+
+
+def _groups(result: Result) -> Table:
+    """A table of the groups whose ranks were compared, with the leader of each."""
+    made = Table("board", "group", ">members", "first", ">score", title="ranks within groups")
+    for each in result.groups:
+        cells = (each.board, safe(each.group), f"{each.members:,}", safe(each.first))
+        made.add_row(*cells, f"{each.score:,}")
     return made
 
 

@@ -51,6 +51,8 @@ class Departures:
     ones, each counted once wherever it took off. likes: of carriers; not by rows. Counters: flights
     by destination.
 
+    `miles` also ranks aircraft within the carrier of their latest flight; some change carriers.
+
     Args:
         every: one of so many departures.
         rows_max: stop after this many rows; None for all of the year.
@@ -62,7 +64,7 @@ class Departures:
         for spec in (
             BoardSpec("departures", "sum", grow_only=True, windows=_WINDOWS, key_retention="7d"),
             BoardSpec("flown", "sum"),
-            BoardSpec("miles", "sum", grow_only=True),
+            BoardSpec("miles", "sum", grow_only=True, groupings=("carrier",)),
             BoardSpec(
                 "fastest",
                 "best",
@@ -103,7 +105,7 @@ def _row(number: int, columns: list[str]) -> Row:
     else:
         entries.append(Entry("flown", carrier, -1, at_ms))
     if aircraft:
-        entries.append(Entry("miles", aircraft, int(miles), at_ms))
+        entries.append(Entry("miles", aircraft, int(miles), at_ms, groups={"carrier": carrier}))
         entries.append(Entry("last-hop", aircraft, int(miles), at_ms))
         entries.append(Entry("aircraft", carrier, 0, at_ms, actor=aircraft))
         entries.append(Entry("aircraft", ALL_CARRIERS, 0, at_ms, actor=aircraft))

@@ -153,6 +153,8 @@ class _Batch:
             document["data"] = entry.data
         if entry.key is not None:
             document["key"] = entry.key
+        if entry.groups is not None:
+            document["groups"] = entry.groups
         self.newest_ms = max(self.newest_ms, entry.at_ms)
         self.entries.append(document)
 

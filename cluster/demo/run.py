@@ -24,6 +24,7 @@ import aiohttp
 from agent.errors import first_error
 from cluster.checker.actors import Estimates, check_actors
 from cluster.checker.finals import ShownFinal, check_finals
+from cluster.checker.groups import GroupLeader, check_groups
 from cluster.checker.scores import Verdict, check_everything
 from cluster.demo.likes import Tap, TapCounts, Taps, plan_taps, send_taps
 from cluster.demo.replay import REQUEST_S, Clocks, Progress, Replay
@@ -85,6 +86,7 @@ class Result:
     keyed: Keyed = field(default_factory=Keyed)
     times: tuple[int, int] | None = None
     taps: TapCounts | None = None
+    groups: list[GroupLeader] = field(default_factory=list)
     estimates: Estimates = field(default_factory=Estimates)
     finals: list[ShownFinal] = field(default_factory=list)
     verdict: Verdict = field(default_factory=Verdict)
@@ -222,17 +224,20 @@ async def _check(
     say: Say,
     report_check: ReportCheck | None,
 ) -> None:
-    """Compare every score, actor and final in every region."""
+    """Compare every score, group, actor and final in every region."""
     say("checking scores, ranks and final standings in every region, over HTTP and in Redis")
     began, agents = time.monotonic(), ring.agents.values()
     try:
         async with asyncio.TaskGroup() as group:
             scores = group.create_task(check_everything(agents, expectation, now_ms, report_check))
+            groups = group.create_task(check_groups(agents, expectation))
             actors = group.create_task(check_actors(agents, expectation))
             finals = group.create_task(check_finals(agents, expectation, now_ms))
     except ExceptionGroup as failed:
         raise first_error(failed) from failed
     result.verdict = scores.result()
+    verdict, result.groups = groups.result()
+    result.verdict.add(verdict)
     verdict, result.estimates = actors.result()
     result.verdict.add(verdict)
     verdict, result.finals = finals.result()

@@ -42,7 +42,7 @@ def test_a_departure_makes_its_entries() -> None:
             departure,
             Entry("flown", "UA", 1, AT_MS),
             Entry("fastest", "EWR-IAH", 227, AT_MS),
-            Entry("miles", "N14228", 1400, AT_MS),
+            Entry("miles", "N14228", 1400, AT_MS, groups={"carrier": "UA"}),
             Entry("last-hop", "N14228", 1400, AT_MS),
             Entry("aircraft", "UA", 0, AT_MS, actor="N14228"),
             Entry("aircraft", "all", 0, AT_MS, actor="N14228"),

@@ -9,6 +9,7 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from cluster.checker.actors import LIKES, UNIQUES
+from cluster.checker.groups import GROUPS
 from cluster.checker.scores import GONE
 from cluster.cli import main
 from cluster.demo import run as demo
@@ -37,6 +38,10 @@ async def test_three_regions_count_lose_a_link_and_end_equal(tmp_path: Path) -> 
     assert result.good
     assert (result.rows, result.cut.region) == (450, "ewr")
     _check_keys_likes_and_windows(result)
+    aircraft = {row.entries[-1].actor for row in departures.rows()} - {None}
+    assert sum(group.members for group in result.groups) == len(aircraft)
+    assert result.verdict.parts[GROUPS].things == len(result.groups) > 10
+    assert result.verdict.parts[GROUPS].compared > 3 * 2 * len(aircraft)
     assert told[-1][0] == told[-1][1]
     assert result.cut.refused_bytes > 0
     assert result.cut.rows_written > 0
