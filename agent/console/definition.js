@@ -132,5 +132,6 @@ function valueWords(value) {
 
 function windowWords({ name, ...others }) {
   const set = Object.entries(others).filter(([, value]) => value !== null && value !== true);
-  return `${name} (${set.map(([field, value]) => `${field} ${value}`).join(", ")})`;
+  const settings = set.map(([field, value]) => `${field} ${valueWords(value)}`).join(", ");
+  return settings ? `${name} (${settings})` : name;
 }

@@ -29,8 +29,10 @@ from agent.projection.window_index import window_index
 from agent.ranks.group_index import (
     GROUPS,
     INDEX_SUFFIXES,
+    REBUILDING,
     IndexUpdate,
     index_keys,
+    index_meta,
     layout_of,
     removal,
 )
@@ -279,7 +281,10 @@ class MaterialisedWindows:
         is_filling = self.rebuild_queue.restart(window, change)
         window.regrouping = is_filling or (window.stored and bool(layout))
         if window.served:
-            change.fields(window.meta, {GROUPS: "" if window.regrouping else layout})
+            change.fields(
+                window.meta,
+                {GROUPS: REBUILDING} if window.regrouping else index_meta(window.placed),
+            )
         if window.regrouping:
             self.refill(window, change, serve=True)
 

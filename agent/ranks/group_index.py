@@ -23,11 +23,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, TypeAlias
 
+from agent.boards.catalog import BoardWindow
 from agent.boards.definition import Definition
 from agent.limits import GROUPINGS_MAX
 
 GROUPS = "groups"
-"""The meta field with the `layout_of` a window's index. It is empty while that is rebuilt."""
+"""The meta field with the `layout_of` a window's index, or REBUILDING."""
+REBUILDING = "-"
 INDEX_SUFFIXES = (":groups", ":members")
 ID_BYTES, SORT_KEY_BYTES = 4, 8
 NO_ID, NO_SCORE = bytes(ID_BYTES), bytes(SORT_KEY_BYTES)
@@ -48,6 +50,11 @@ def layout_of(definition: Definition) -> str:
     """The groupings in the order of their IDs, such as `country,league/`; `/` marks divisions."""
     groupings = definition.groups or ()
     return ",".join(each.name if each.size is None else f"{each.name}/" for each in groupings)
+
+
+def index_meta(placed: BoardWindow) -> dict[str, str]:
+    """The meta fields of a group index. `group_b` is the declared `b`, which sort keys use."""
+    return {GROUPS: layout_of(placed.definition), "group_b": str(placed.encoding.b)}
 
 
 def group_name(grouping: str, value: bytes) -> bytes:

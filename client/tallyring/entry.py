@@ -62,6 +62,7 @@ class Entry:
         actor: who likes or visits the member, on `distinct` and `unique` boards.
         present: False removes the actor's like.
         data: up to 1 KiB of JSON returned with the score, on `best` and `latest` boards.
+        groups: the member's group or tier by grouping, such as {"country": "DE"}. None leaves one.
         at: the event time, as a datetime or Unix milliseconds. Defaults to now.
         key: the idempotency key, random by default. If your service can receive an event twice,
             pass its ID here and its time as `at`: deduplication needs both.
@@ -74,6 +75,7 @@ class Entry:
     actor: str | None = None
     present: bool | None = None
     data: Any = None
+    groups: Mapping[str, str | None] | None = None
     at: datetime | int = field(default_factory=_now_ms)
     key: str = field(default_factory=_new_key)
 
@@ -81,6 +83,8 @@ class Entry:
         """Store the time and the score in the form in which they are sent."""
         if not isinstance(self.at, _DefaultTime):
             object.__setattr__(self, "at", unix_ms(self.at))
+        if self.groups is not None:
+            object.__setattr__(self, "groups", dict(self.groups))
         if self.add is not None:
             object.__setattr__(self, "add", json_score(self.add))
         if self.score is not None:

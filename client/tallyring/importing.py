@@ -23,6 +23,7 @@ class Result(TypedDict):
     at: datetime | int
     key: NotRequired[str]
     data: NotRequired[Any]
+    groups: NotRequired[dict[str, str | None]]
 
 
 async def import_rows(

@@ -38,6 +38,11 @@ from cluster.commands.terminal import dry_run_option
 )
 @click.option("--id-column", help="With --results: column of result IDs, unique per member.")
 @click.option("--data-column", help="Column of JSON to store with each score. Default: data.")
+@click.option(
+    "--group-column",
+    multiple=True,
+    help="Column of a grouping's values, as NAME or NAME=HEADER; can be repeated.",
+)
 @click.option("--no-data", is_flag=True, help="Ignore the data column.")
 @click.option(
     "--total-row",

@@ -15,6 +15,8 @@ import click
 import msgspec
 
 from agent.boards.definition import Definition
+from agent.boards.groupings import find_grouping
+from agent.errors import Malformed
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
 from cluster.commands.transfer.importing import Import, Summary
@@ -35,6 +37,7 @@ class _FileOptions:
     at_column: str | None
     id_column: str | None
     data_column: str | None
+    group_column: tuple[str, ...]
     decimal_mark: str | None
     date_order: str | None
     timezone: str | None
@@ -94,6 +97,15 @@ def _file_source(
     stack: ExitStack, path: Path, options: _FileOptions, validator: Validator
 ) -> FileSource:
     fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
+    for mapping in options.group_column:
+        grouping, _, header = mapping.partition("=")
+        try:
+            find_grouping(validator.definition.groups, grouping, "--group-column")
+        except Malformed as error:
+            raise CommandError(error.detail, error.hint) from None
+        fields[f"groups.{grouping}"] = Field(
+            (header or grouping,), option="--group-column NAME=HEADER"
+        )
     conventions = Conventions(
         options.decimal_mark, options.date_order, zone, options.spaces, options.durations
     )

@@ -12,6 +12,7 @@ from tallyring.errors import Refused, TallyringError, refusal
 
 CODE_VERSION = "2"
 EXACT_BITS = 53  # of a Redis score
+SORT_KEY_OFFSET = 2**63
 # fmt: off
 TAGS = (
     "s0", "s1.44", "s2.146", "s3", "s4.207", "s5.261", "s6.30", "s7.17",
@@ -45,6 +46,12 @@ def window_keys(shard: int, board: str, window: str) -> tuple[str, str]:
     """A window's sorted set and metadata."""
     key = f"lb:{{{TAGS[shard]}}}:{board}:{window}"
     return key, f"{key}:meta"
+
+
+def group_keys(shard: int, board: str, window: str) -> tuple[str, str]:
+    """The sorted set and the hash of a window's group index."""
+    key, _ = window_keys(shard, board, window)
+    return f"{key}:groups", f"{key}:members"
 
 
 def counter_key(shard: int, name: str) -> str:
@@ -93,13 +100,14 @@ class Row(NamedTuple):
 
 
 class Encoding:
-    """Decodes one sorted set according to its metadata."""
+    """Decodes one sorted set according to its metadata, or with `in_group` its group index."""
 
-    def __init__(self, meta: Mapping[str, str]) -> None:
+    def __init__(self, meta: Mapping[str, str], *, in_group: bool = False) -> None:
+        self._in_group = in_group
         self.low, self.shared = meta["order"] == "low", meta["ties"] == "shared"
         # Sets can be merged only if these are equal.
         self.meaning = [meta[name] for name in ("generation", "shape", "order", "ties", "tick_ms")]
-        self._tie_span = 1 << int(meta["b"])
+        self._tie_span = 1 << int(meta["group_b" if in_group else "b"])
         self._score_limit = (1 << (EXACT_BITS - int(meta["b"]))) - 1
         self._epoch_ms, self._tick_ms = int(meta["epoch_ms"]), int(meta["tick_ms"])
         self._inverted = (meta["ties"] == "last") == self.low
@@ -107,8 +115,9 @@ class Encoding:
         self._columns = json.loads(meta.get("columns", "[]"))
 
     def row(self, member: str, composite: str) -> Row:
-        """Split a Redis score, which may have an exponent, into score and time."""
-        score, tie = divmod(int(float(composite)), self._tie_span)
+        """Split a Redis score, which may have an exponent, or a sort key into score and time."""
+        number = int(composite, 16) - SORT_KEY_OFFSET if self._in_group else int(float(composite))
+        score, tie = divmod(number, self._tie_span)
         clamped = abs(score) >= self._score_limit
         if self._tie_span == 1:
             return Row(score, 0, member, None, clamped)
@@ -116,6 +125,14 @@ class Encoding:
         reached_ms = self._epoch_ms + ticks * self._tick_ms
         order = -reached_ms if self._inverted else reached_ms
         return Row(score, order, member, reached_ms, clamped)
+
+    def sort_key(self, row: Row) -> str:
+        """A row's sort key in a group index, in hexadecimal."""
+        tie = 0
+        if row.reached_ms is not None:
+            ticks = (row.reached_ms - self._epoch_ms) // self._tick_ms
+            tie = self._tie_span - 1 - ticks if self._inverted else ticks
+        return f"{row.score * self._tie_span + tie + SORT_KEY_OFFSET:016x}"
 
     def value(self, score: int) -> Value:
         """Convert a stored score to its API form."""

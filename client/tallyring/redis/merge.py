@@ -32,8 +32,24 @@ class MergedRead:
         self.encoding: Encoding | None = None
 
     async def member(self, member: str, around: int) -> Ranking:
-        """Rank a member and its neighbors; empty if it has no score."""
-        home = self.target.topology.shard_of(member)
+        """Rank a member and its neighbors; empty if it has no score.
+
+        If the target names only a grouping, it becomes the member's group.
+        """
+        home, grouping = self.target.topology.shard_of(member), self.target.group
+        if grouping is None or ":" in grouping:
+            return await self._member(home, member, around)
+        for _ in range(SEEK_ATTEMPTS):
+            (part,) = await self._query([home], ("find", member), 1)
+            if part.group is None:
+                self.total = 0
+                return []
+            self.target = self.target._replace(group=part.group)
+            if ranking := await self._member(home, member, around):
+                return ranking
+        raise error("busy", 503, f"{member!r} changes its group too fast to be read")
+
+    async def _member(self, home: int, member: str, around: int) -> Ranking:
         others = [shard for shard in self._all if shard != home]
         parts = await self._query([home], ("member", member, around), 2 * around + 1)
         own = next((row for row in parts[0].rows if row.member == member), None)
@@ -130,8 +146,12 @@ class MergedRead:
         return await self._query(shards, ("page", offset, limit), limit)
 
     async def _locate(self, shards: Sequence[int], row: Row, before: int, after: int) -> list[Part]:
-        query = ("locate", row.score, row.reached_ms or 0, row.member, before, after)
-        return await self._query(shards, query, before + after)
+        score: Query = (row.score, row.reached_ms or 0)
+        if self.target.group is not None and self.encoding is not None:
+            score = (self.encoding.sort_key(row),)
+        return await self._query(
+            shards, ("locate", *score, row.member, before, after), before + after
+        )
 
     async def _query(self, shards: Sequence[int], query: Query, rows: int) -> list[Part]:
         futures = [self._shards.query(self.target, shard, query, rows) for shard in shards]

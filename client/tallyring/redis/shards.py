@@ -14,23 +14,26 @@ from tallyring.redis.layout import (
     Row,
     Topology,
     error,
+    group_keys,
     index_key,
     watermark_key,
     window_keys,
 )
 
 SCRIPT = files("tallyring.redis").joinpath("read.lua").read_text()
+GROUP_SCRIPT = files("tallyring.redis").joinpath("read_group.lua").read_text()
 BATCH_ROWS = 256  # Redis serves no other client during a script call
 
 Query: TypeAlias = tuple[object, ...]
 
 
 class Target(NamedTuple):
-    """A window of a board in a region."""
+    """A window of a board in a region, or one of its groups."""
 
     topology: Topology
     board: str
     window: str
+    group: str | None = None
 
     def __str__(self) -> str:
         return f"window {self.window!r} of board {self.board!r}"
@@ -45,6 +48,7 @@ class Part(NamedTuple):
     rows: list[Row]
     ahead: int
     better: int
+    group: str | None = None
 
 
 @dataclass(slots=True)
@@ -81,10 +85,15 @@ class Shards:
 
     async def _send(self, target: Target, shard: int, batch: _Batch) -> None:
         self._pending.pop((target, shard), None)
-        _, board, window = target
+        _, board, window, group = target
         keys = (watermark_key(shard), index_key(shard, board), *window_keys(shard, board, window))
         try:
-            reply = await self._connection.run(SCRIPT, keys, json.dumps([*batch.queries.values()]))
+            queries, run = json.dumps([*batch.queries.values()]), self._connection.run
+            if group is None:
+                reply = await run(SCRIPT, keys, queries)
+            else:
+                index = group_keys(shard, board, window)
+                reply = await run(GROUP_SCRIPT, (*keys, *index), queries, group)
             parts = _parts(target, json.loads(reply), len(batch.queries))
         except Exception as failure:  # noqa: BLE001 -- raised in each caller
             for future in batch.queries:
@@ -105,12 +114,16 @@ def _parts(target: Target, reply: dict[str, Any], count: int) -> list[Part]:
         if index.get("tenure") != tenure or target.window in index["stored"]:
             raise error("rebuilding", 503, f"{target} is being rebuilt")
         return [Part(None, 0, as_of, [], 0, 0)] * count
-    meta, total = reply["meta"], reply["total"]
-    if not total and meta.get("populated") == "1":
+    meta, total, in_group = reply["meta"], reply.get("total", 0), target.group is not None
+    if in_group and (reply["lost"] or meta.get("groups") == "-"):
+        raise error("rebuilding", 503, f"the groups of {target} are being rebuilt")
+    if in_group and "total" not in reply:
+        raise error("malformed", 400, f"group: {target} has no grouping for {target.group!r}")
+    if not total and not in_group and meta.get("populated") == "1":
         raise error("rebuilding", 503, f"Redis has lost {target}")
-    encoding, as_of = Encoding(meta), meta.get("as_of", as_of)
+    encoding, as_of = Encoding(meta, in_group=in_group), meta.get("as_of", as_of)
     parts = []
-    for flat, ahead, better in reply["results"]:
+    for flat, ahead, better, *group in reply["results"]:
         rows = [encoding.row(flat[i], flat[i + 1]) for i in range(0, len(flat), 2)]
-        parts.append(Part(encoding, total, as_of, rows, ahead, better))
+        parts.append(Part(encoding, total, as_of, rows, ahead, better, *group))
     return parts

@@ -188,6 +188,8 @@ class Import:
             entry["key"] = row.key
         if row.data is not None:
             entry["data"] = json.loads(row.data)
+        if row.groups is not None:
+            entry["groups"] = json.loads(row.groups)
         return entry
 
     def _count(self, summary: Summary, batch: list[Row], response: dict[str, Any]) -> None:

@@ -14,8 +14,9 @@ MINUTE_MS = 60_000
 
 
 class Row(NamedTuple):
-    """A score or result. `score` is the stored integer, `data` is JSON, `line` is 0 for Redis.
+    """A score or result. `score` is the stored integer, `data` and `groups` are JSON.
 
+    `line` is 0 for Redis.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
     """
@@ -28,6 +29,7 @@ class Row(NamedTuple):
     data: str | None = None
     read_ms: int | None = None
     named_data: str | None = None
+    groups: str | None = None
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -50,7 +52,7 @@ class Spool:
         self._database = temporary_database()
         self._database.execute(
             "CREATE TABLE rows (line, member, score, at_ms, key, data, read_ms, named_data,"
-            " copies, position, part, PRIMARY KEY (member, key, part)) WITHOUT ROWID"
+            " groups, copies, position, part, PRIMARY KEY (member, key, part)) WITHOUT ROWID"
         )
         self.added = 0
         self.has_data = False
@@ -61,14 +63,15 @@ class Spool:
         if self._content_keys:
             content = f"{row.member}\0{row.score}\0{row.named_data or ''}".encode()
             row = row._replace(key=f"import-{row.read_ms}-{sha256(content).hexdigest()[:16]}")
-            part = f"{row.at_ms} {row.data}"
+            part = f"{row.at_ms} {row.data} {row.groups}"
         self.added += 1
         self.has_data |= row.data is not None
         stored = self._database.execute(
-            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
+            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
             " ON CONFLICT (member, key, part) DO UPDATE"
             " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
-            " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)",
+            " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)"
+            " AND groups IS excluded.groups",
             (*row, self.added, part),
         )
         if stored.rowcount:
@@ -102,7 +105,8 @@ class Spool:
         and before the member's next time.
         """
         groups = self._database.execute(
-            "SELECT line, member, score, at_ms, key, data, sum(iif(?, copies, 1)),"
+            "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups,"
+            " sum(iif(?, copies, 1)),"
             " lead(at_ms) OVER (PARTITION BY member ORDER BY at_ms),"
             " max(position)"  # selects the row that the plain columns come from
             " FROM rows GROUP BY member, at_ms",
