@@ -21,6 +21,7 @@ COMMANDS = {
         "top": ("scores.top", "Show a board's top-ranked members."),
         "rank": ("scores.rank", "Show a member's rank and neighbors."),
         "among": ("scores.among", "Rank some members relative to each other."),
+        "groups": ("groups.groups", "List a grouping's groups and their sizes."),
         "explain": ("explain.explain", "Explain a member's score and rank."),
         "final": ("finals.final", "Show, export and verify final standings."),
         "finals": ("final_feed.finals", "List certified and revised final standings."),

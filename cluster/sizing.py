@@ -22,6 +22,7 @@ SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
+GROUP_BYTES = 150  # the Redis budget per score and grouping; `python -m bench groups` checks it
 
 STEP_S, SIMULATED_S = 0.005, 30.0
 
@@ -60,6 +61,7 @@ class Workload:
     boards: int = 3
     regions: int = 3
     modes: int = 1
+    groupings: int = 0
     reads: float = 17.0
     days: int = 9
     weeks: int = 6
@@ -118,7 +120,9 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     whole_days, rest_s = divmod(key_lifetime_s, DAY_S)
     live_keys = load.players * load.matches * (whole_days + min(1.0, PEAK * rest_s / DAY_S))
     # The benchmark counts each result in three windows. Fewer are not assumed to be cheaper.
-    work_per_s = results_per_s * max(1.0, load.boards / 3)
+    # A grouping adds a cell and an index update per score, which costs about as much as the score.
+    cells = 1 + load.groupings
+    work_per_s = results_per_s * max(1.0, load.boards / 3) * cells
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
     for shards in SHARD_COUNTS:
         read_us = costs.read_us + (shards - 1) * costs.read_shard_us
@@ -130,10 +134,11 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
 
     redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
-    update_us = load.boards * costs.redis_update_us
+    update_us = load.boards * costs.redis_update_us * cells
     redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
-    redis_bytes = costs.rank_bytes * (scores + largest_window)  # with room for one rebuild
+    rank_bytes = costs.rank_bytes + load.groupings * GROUP_BYTES
+    redis_bytes = rank_bytes * (scores + largest_window)  # with room for one rebuild
     usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
     redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
     agents_bytes = shards * costs.agent_mib * 2**20 + live_keys * KEY_INDEX_BYTES
@@ -154,14 +159,17 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         machines=machines,
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
-        disk_bytes=round(scores * costs.score_bytes + live_keys * costs.key_bytes + finals_bytes),
+        disk_bytes=round(
+            scores * cells * costs.score_bytes + live_keys * costs.key_bytes + finals_bytes
+        ),
         finals_bytes=round(finals_bytes),
         written_bytes_per_s=round(written),
         outage_at_peak_s=round(spare_keys / results_per_s),
         outage_at_mean_s=round(spare_keys / results_per_s * PEAK),
         outage_disk_bytes=round(spare_keys * costs.key_bytes),
         outage_disk_bytes_per_day=round(
-            load.players * load.matches * costs.key_bytes + scores_per_day * costs.score_bytes
+            load.players * load.matches * costs.key_bytes
+            + scores_per_day * cells * costs.score_bytes
         ),
         busy={
             "the processes of the shards": shard_cores / shards,

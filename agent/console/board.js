@@ -2,6 +2,7 @@
 import { Problem, call, get, pathOf, useChange, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
 import { Friends } from "./friends.js";
+import { GroupPicker, groupQuery } from "./groups.js";
 import { html, useEffect, useState } from "./html.js";
 import { CsvDownload, Pager, save } from "./paging.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
@@ -35,6 +36,7 @@ function selected(requested, { windows: [first] }, listed) {
 export function Board({ name, options, caller }) {
   const { data, problem, reload } = usePolled(() => loadBoard(name), EVERY_MS, name);
   const [member, setMember] = useState("");
+  const [picked, setGroup] = useState("");
   if (!data) return html`<h1>${name}</h1><${ProblemBox} problem=${problem} />`;
   const { board, tag, windows } = data;
   const chosen = selected(options.get("window"), board, windows);
@@ -42,6 +44,9 @@ export function Board({ name, options, caller }) {
   const choose = (event) => {
     location.hash = boardLink(name, event.target.value);
   };
+  const groupings = board.definition.groups ?? [];
+  const choice = groupings.some((its) => its.name === picked.split(":")[0]) ? picked : "";
+  const group = member || choice.includes(":") ? choice : ""; // a page needs a value
   let View = final ? Final : Current;
   if (member) View = final ? CertifiedResult : Around;
   return html`
@@ -55,13 +60,15 @@ export function Board({ name, options, caller }) {
           <option key=${window} value=${window}>${windowWords(window)}</option>`)}
         </select>
       </label>
+      ${groupings.length > 0 && html`<${GroupPicker} board=${name} window=${chosen}
+        groupings=${groupings} group=${choice} choose=${setGroup} />`}
       <${PlayerSearch} label="Player on this board" name=${member} find=${setMember} />
     </div>
     ${state === "open" && closesAt && html`<p>Open for entries until <${Time} at=${closesAt} />.</p>`}
     ${board.windows.filter((its) => !its.window && its.next_reset).map((its) => html`
       <p key=${its.name}>The next ${windowWords(its.name)} opens at <${Time} at=${its.next_reset} />.</p>`)}
-    <${View} key=${`${chosen} ${member}`} board=${name} window=${chosen} member=${member}
-      definition=${board.definition} />
+    <${View} key=${`${chosen} ${member} ${group}`} board=${name} window=${chosen} member=${member}
+      group=${group} definition=${board.definition} />
     ${member && html`<button class="quiet" onClick=${() => setMember("")}>← top ranks</button>`}
     <${Card} title="Compare friends">
       <${Friends} key=${chosen} board=${name} window=${chosen} Table=${Ranks} /><//>
@@ -93,10 +100,10 @@ function Retirement({ board: { board, windows }, tag }) {
 
 // The top as the agent's live stream tells it. EventSource can't send a token, so the stream has a
 // URL that opens it once: each connection asks for a new one. `oldSince`: when it stopped to tell.
-function useTop(board, window) {
+function useTop(board, window, group) {
   const [state, setState] = useState({});
   useEffect(() => {
-    const options = `profiles=true&limit=${TOP}&window=${encodeURIComponent(window)}`;
+    const options = `profiles=true&limit=${TOP}&window=${encodeURIComponent(window)}${groupQuery(group)}`;
     let stream, timer, over;
     const stopped = (problem) =>
       setState(({ page, oldSince = Date.now() }) => ({ page, oldSince, problem }));
@@ -138,21 +145,21 @@ function useTop(board, window) {
       close();
       document.removeEventListener("visibilitychange", open);
     };
-  }, [board, window]);
+  }, [board, window, group]);
   return state;
 }
 
 const fileName = (board, window, type) => `${board}-${window.replaceAll(":", "-")}.${type}`;
 
 // The first page is live; later pages are polled.
-function Current({ board, window, definition }) {
+function Current({ board, window, group, definition }) {
   const [trail, setTrail] = useState([]);
-  const url = `${pathOf("boards", board, "entries")}?profiles=true&window=${encodeURIComponent(window)}`;
+  const url = `${pathOf("boards", board, "entries")}?profiles=true&window=${encodeURIComponent(window)}${groupQuery(group)}`;
   const pager = (page) => html`<${Pager} page=${page} trail=${trail} setTrail=${setTrail} />`;
   return html`
     ${trail.length
       ? html`<${LaterPage} url=${`${url}&limit=${TOP}&${trail.at(-1)}`} pager=${pager} />`
-      : html`<${Top} board=${board} window=${window} pager=${pager} />`}
+      : html`<${Top} board=${board} window=${window} group=${group} pager=${pager} />`}
     <${CsvDownload} url=${url} file=${fileName(board, window, "csv")} definition=${definition} />`;
 }
 
@@ -166,8 +173,8 @@ function LaterPage({ url, pager }) {
     </article>`;
 }
 
-function Top({ board, window, pager }) {
-  const { page, oldSince, problem } = useTop(board, window);
+function Top({ board, window, group, pager }) {
+  const { page, oldSince, problem } = useTop(board, window, group);
   if (!page) return html`<${ProblemBox} problem=${problem} />`;
   return html`
     <${ProblemBox} problem=${problem} />
@@ -180,8 +187,8 @@ function Top({ board, window, pager }) {
     </article>`;
 }
 
-function Around({ board, window, member }) {
-  const options = `profiles=true&neighbors=${AROUND}&window=${encodeURIComponent(window)}`;
+function Around({ board, window, group, member }) {
+  const options = `profiles=true&neighbors=${AROUND}&window=${encodeURIComponent(window)}${groupQuery(group)}`;
   const load = () => get(`${pathOf("boards", board, "entries", member)}?${options}`);
   const { data: found, problem } = usePolled(load, EVERY_MS);
   if (!found) return html`<${ProblemBox} problem=${problem} />`;
@@ -189,7 +196,8 @@ function Around({ board, window, member }) {
   return html`
     <${ProblemBox} problem=${problem} />
     <article>
-      <h2><bdi>${member}</bdi>: ${number(found.rank)} of ${number(found.total)}</h2>
+      <h2><bdi>${member}</bdi>: ${number(found.rank)} of ${number(found.total)}
+        ${found.group && html` in <bdi>${found.group}</bdi>`}</h2>
       <${Ranks} entries=${entries} member=${member} />
     </article>`;
 }
@@ -216,15 +224,15 @@ function Ranks({ entries, member, selectGroup }) {
   </table></div>`;
 }
 
-function Final({ board, window, definition }) {
+function Final({ board, window, group: picked, definition }) {
   const [trail, setTrail] = useState([]);
   const path = pathOf("boards", board, "windows", window, "final");
-  const [group, setGroup] = useState("");
+  const [group, setGroup] = useState(picked);
   const selectGroup = (chosen) => {
     setTrail([]);
     setGroup(chosen);
   };
-  const within = group && `&group=${encodeURIComponent(group)}`;
+  const within = groupQuery(group);
   const url = `${path}?profiles=true&limit=${TOP}${within}&${trail.at(-1) ?? "offset=0"}`;
   const load = () => Promise.all([get(url), get("v1/ring/keys")]);
   const { data, problem } = usePolled(load, EVERY_MS, url);

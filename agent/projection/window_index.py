@@ -53,6 +53,9 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
     }
     if board.definition is not None and board.definition.bands:
         index["bands"] = msgspec.to_builtins(board.definition.bands)
+    groupings = () if board.definition is None else board.definition.groups or ()
+    if group_bands := {each.name: each.bands for each in groupings if each.bands}:
+        index["group_bands"] = msgspec.to_builtins(group_bands)
     return json.dumps(index, separators=(",", ":")).encode()
 
 

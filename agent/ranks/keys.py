@@ -12,7 +12,7 @@ from typing import TypeAlias, TypeVar
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
-from agent.ranks.group_index import GROUPS, layout_of
+from agent.ranks.group_index import index_meta
 
 Time = TypeVar("Time", int, str)  # ms since 1970, or RFC 3339
 
@@ -136,7 +136,7 @@ def meta_of(placed: BoardWindow, *, wide: bool = False) -> dict[str, str]:
         "start_ms": str(window.start_ms),
         "end_ms": str(window.end_ms),
         **placed.definition.score_format.redis_meta(),  # determined by the shape
-        **({GROUPS: layout_of(placed.definition)} if placed.definition.groups else {}),
+        **(index_meta(placed) if placed.definition.groups else {}),
     }
 
 

@@ -119,6 +119,7 @@ class Read:
     as_of: per region, the time up to which its writes are included.
     max_lag_ms: the age of the oldest `as_of` time.
     includes_after: False if waiting for the `after` write timed out, so it may be missing.
+    group: the group that ranks and `total` refer to, such as `country:DE`; pass it to `top`.
     """
 
     board: str
@@ -127,6 +128,7 @@ class Read:
     as_of: Mapping[str, datetime | None]
     max_lag_ms: int | None
     includes_after: bool = True
+    group: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -228,6 +230,24 @@ class Band(TypedDict, total=False):
     bottom_percent: float
 
 
+class Grouping(TypedDict, total=False):
+    """A way to group a board's members. With `size`, values are tiers that have divisions."""
+
+    name: Required[str]
+    size: int | None
+    bands: Sequence[Band] | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupSize:
+    """A group and its number of ranked members. `tier` is set for divisions."""
+
+    group: str
+    value: str
+    size: int
+    tier: str | None = None
+
+
 class BoardOptions(TypedDict, total=False):
     """A board's optional fields. A window without settings may be given by its name alone."""
 
@@ -244,6 +264,7 @@ class BoardOptions(TypedDict, total=False):
     min_entries: int | None
     decimals: int | None
     columns: Sequence[Column] | None
+    groups: Sequence[Grouping] | None
     best_of: int | None
     bands: Sequence[Band] | None
 

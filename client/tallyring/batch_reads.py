@@ -24,6 +24,7 @@ class ReadRequest(TypedDict, total=False):
     neighbors: int
     members: Sequence[str]
     limit: int
+    group: str | None
     profiles: bool
     final: bool
 

@@ -170,6 +170,7 @@ class Client(Blocking[AsyncClient]):
     top = waits(AsyncClient.top)
     pages = _iterates(AsyncClient.pages)
     live = _iterates(AsyncClient.live)
+    groups = _iterates(AsyncClient.groups)
     among = waits(AsyncClient.among)
     read = waits(AsyncClient.read)
     final_rank = waits(AsyncClient.final_rank)

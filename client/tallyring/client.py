@@ -25,6 +25,7 @@ from tallyring.answers import (
     BoardOptions,
     Corrected,
     Definition,
+    GroupSize,
     Imported,
     Page,
     Profile,
@@ -68,7 +69,8 @@ class AsyncClient:
 
     Reads accept `window`, a name (`day` means the current day), `previous:day` or an ID, and
     default to the board's first window. Pass a write's result as `after` to read your own write.
-    With `profiles=True`, each row has its member's `profile`, or None.
+    With `profiles=True`, each row has its member's `profile`, or None. `group` restricts a page to
+    a group such as "country:DE", and ranks a member within its own group of, say, "league".
 
     Args:
         urls: agent URLs, nearest first. The client fails over in this order and returns to the
@@ -125,12 +127,15 @@ class AsyncClient:
         member: str,
         amount: Score = 1,
         *,
+        groups: Mapping[str, str | None] | None = None,
         at: datetime | int | None = None,
         key: str | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Add to a member's score on a `sum`, `mean` or `trend` board."""
-        return await self.write(Entry(board, member, add=amount, **_given(at=at, key=key)), ack=ack)
+        return await self.write(
+            Entry(board, member, add=amount, groups=groups, **_given(at=at, key=key)), ack=ack
+        )
 
     async def score(
         self,
@@ -139,13 +144,15 @@ class AsyncClient:
         score: Score,
         *,
         data: Any = None,
+        groups: Mapping[str, str | None] | None = None,
         at: datetime | int | None = None,
         key: str | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Report a member's result on a `best` or `latest` board."""
         return await self.write(
-            Entry(board, member, score=score, data=data, **_given(at=at, key=key)), ack=ack
+            Entry(board, member, score=score, data=data, groups=groups, **_given(at=at, key=key)),
+            ack=ack,
         )
 
     async def like(self, board: str, member: str, actor: str, *, ack: Ack = "local") -> Written:
@@ -248,15 +255,23 @@ class AsyncClient:
         scores: Mapping[str, Score] | Iterable[tuple[str, Score]],
         *,
         window: str = "all",
+        groups: Mapping[str, Mapping[str, str | None]] | None = None,
         dry_run: bool = False,
     ) -> Imported:
         """Import current scores, by member, into one window. Requires the admin scope.
 
         Rejected rows are returned in `refused`. After an exception, earlier rows may be stored;
-        repeating an import counts each row once.
+        repeating an import counts each row once. `groups` holds the members' groups, by member.
         """
         pairs = scores.items() if isinstance(scores, Mapping) else scores
-        rows = ({"member": member, "score": json_score(score)} for member, score in pairs)
+        rows = (
+            {
+                "member": member,
+                "score": json_score(score),
+                **_given(groups=(groups or {}).get(member)),
+            }
+            for member, score in pairs
+        )
         post = partial(self.request, "POST", _path("boards", board, "import", "scores"))
         return await import_rows(post, rows, window, dry_run=dry_run)
 
@@ -320,6 +335,7 @@ class AsyncClient:
         *,
         window: str | None = None,
         around: int = 0,
+        group: str | None = None,
         details: bool = True,
         profiles: bool = False,
         after: Written | str | None = None,
@@ -335,6 +351,7 @@ class AsyncClient:
             "window": window,
             "profiles": _flag(profiles),
             "neighbors": around,
+            "group": group,
             "details": None if details else "false",
         }
         path = _path("boards", board, "entries", member)
@@ -362,26 +379,40 @@ class AsyncClient:
         window: str | None = None,
         limit: int = 10,
         offset: int = 0,
+        group: str | None = None,
         profiles: bool = False,
         after: Written | str | None = None,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`."""
-        query = {"window": window, "profiles": _flag(profiles), "limit": limit, "offset": offset}
+        query = {
+            "window": window,
+            "profiles": _flag(profiles),
+            "limit": limit,
+            "offset": offset,
+            "group": group,
+        }
         return answer(
             Page, await self._read(after, "GET", _path("boards", board, "entries"), query)
         )
 
     async def pages(
-        self, board: str, *, window: str | None = None, limit: int = PAGE, profiles: bool = False
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = PAGE,
+        group: str | None = None,
+        profiles: bool = False,
     ) -> AsyncGenerator[Page]:
         """Yield all pages, best first. A member whose score does not change appears once."""
-        page = await self.top(board, window=window, limit=limit, profiles=profiles)
+        page = await self.top(board, window=window, limit=limit, group=group, profiles=profiles)
         yield page
         while page.next is not None:
             query: Query = {
                 "window": page.window,
                 "limit": limit,
                 "cursor": page.next,
+                "group": group,
                 "profiles": _flag(profiles),
             }
             path = _path("boards", board, "entries")
@@ -394,19 +425,34 @@ class AsyncClient:
         *,
         window: str | None = None,
         limit: int = 10,
+        group: str | None = None,
         profiles: bool = False,
         after: Written | str | None = None,
     ) -> AsyncGenerator[Page]:
         """Yield the top page now and on every change, failing over between regions."""
         self._started()
         query, path = (
-            {"window": window, "profiles": _flag(profiles), "limit": limit},
+            {"window": window, "profiles": _flag(profiles), "limit": limit, "group": group},
             _path("boards", board, "live"),
         )
         stream = self._transport.stream(path, query, after, self._after_s)
         async with aclosing(stream) as documents:
             async for document, includes in documents:
                 yield answer(Page, {**document, "includes_after": includes})
+
+    async def groups(
+        self, board: str, grouping: str, *, window: str | None = None
+    ) -> AsyncGenerator[GroupSize]:
+        """Yield the groups of a grouping with their sizes, in the order of their values."""
+        path = _path("boards", board, "groups", grouping)
+        query: dict[str, str | int | None] = {"window": window, "limit": PAGE}
+        while True:
+            page = await self._read(None, "GET", path, query)
+            for group in page["groups"]:
+                yield answer(GroupSize, group)
+            if page["next"] is None:
+                return
+            query |= {"window": page["window"], "cursor": page["next"]}
 
     async def among(
         self,

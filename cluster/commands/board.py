@@ -16,6 +16,7 @@ from cluster.commands.band_option import BAND_OPTION, add_bands
 from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
 from cluster.commands.corrections import remove_score, set_score
+from cluster.commands.groups import parse_grouping
 from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
 from cluster.commands.terminal import (
     CommandError,
@@ -61,6 +62,12 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 multiple=True,
                 help="Ranking criterion, for example 'time,min=0,max=600,order=low,decimals=2';"
                 " repeat for up to four, most significant first.",
+            ),
+            click.option(
+                "--group",
+                "groups",
+                multiple=True,
+                help="Grouping, for example 'country' or 'league,size=30'; repeat for up to four.",
             ),
             click.option("--decimals", type=int, help="Decimal places of scores, 0 to 6."),
             click.option(
@@ -127,6 +134,7 @@ def _fields(
     definition["grow_only"] = True if grow_only else None
     definition["windows"] = [_window(text) for text in windows] or None
     definition["columns"] = [parse_column(text) for text in columns] or None
+    definition["groups"] = [*map(parse_grouping, others.get("groups", ()))] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
     add_bands(definition, bands)
@@ -226,6 +234,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @click.argument("name")
 @definition_options(required=False)
 @click.option("--remove-window", multiple=True, help="Remove this window and its ranks.")
+@click.option("--remove-group", multiple=True, help="Remove this grouping.")
 @click.option(
     "--unset",
     multiple=True,
@@ -238,29 +247,32 @@ def update(
     api: Api,
     name: str,
     remove_window: tuple[str, ...],
+    remove_group: tuple[str, ...],
     unset: tuple[str, ...],
     dry_run: bool,
     **options: Any,
 ) -> None:
     """Change the named options of board NAME and keep the others.
 
-    --window adds a window, or changes the named settings of an existing one. Options that stored
-    scores depend on, such as the rule and a season's bounds, require 'board reset'.
+    --window and --group add one, or change the named settings of an existing one. Options that
+    stored scores depend on, such as the rule and a season's bounds, require 'board reset'.
     """
     patch = dict.fromkeys(field.replace("-", "_") for field in unset) | _fields(**options)
-    if not patch and not remove_window:
+    if not patch and not remove_window and not remove_group:
         raise CommandError("nothing to update", "name an option, for example --ties shared")
     path, headers, before = f"/v1/boards/{segment(name)}", {}, []
-    if "windows" in patch or remove_window:
+    removed = {"window": remove_window, "group": remove_group}
+    if lists := [kind for kind, names in removed.items() if names or f"{kind}s" in patch]:
         known = api.get(path)
-        windows = {window["name"]: window for window in known["definition"]["windows"]}
-        before = [*windows]
-        for missing in set(remove_window) - windows.keys():
-            text = f"--remove-window: board {name!r} has no window {missing!r}"
-            raise CommandError(text, f"its windows: {', '.join(windows)}")
-        for window in patch.get("windows") or ():
-            windows[window["name"]] = windows.get(window["name"], {}) | window
-        patch["windows"] = [each for each in windows.values() if each["name"] not in remove_window]
+        before = [window["name"] for window in known["definition"]["windows"]]
+        for kind in lists:
+            items = {item["name"]: item for item in known["definition"].get(f"{kind}s", ())}
+            for missing in set(removed[kind]) - items.keys():
+                text = f"--remove-{kind}: board {name!r} has no {kind} {missing!r}"
+                raise CommandError(text, f"its {kind}s: {', '.join(items) or 'none'}")
+            for item in patch.get(f"{kind}s") or ():
+                items[item["name"]] = items.get(item["name"], {}) | item
+            patch[f"{kind}s"] = [each for key, each in items.items() if key not in removed[kind]]
         headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
     answer = api.send("PATCH", path, patch, {"preview": "true"} if dry_run else {}, headers=headers)
     lines = (_changed(answer, dry_run), *(() if dry_run else _changes(answer)))

@@ -11,6 +11,7 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.display_names import display_name, profiles_option
+from cluster.commands.groups import entry_groups_option
 from cluster.commands.score_cells import number, score_cells, score_headers
 from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, say
 
@@ -28,13 +29,16 @@ NUMBERS = {"ignore_unknown_options": True}
 @click.argument("amount", type=number)
 @click.option("--at", help="Event time (RFC 3339). Default: now.")
 @click.option("--key", help="Idempotency key, so that retries count once. Requires --at.")
+@entry_groups_option
 @api_options
-def add(api: Api, board: str, member: str, amount: Any, at: str | None, key: str | None) -> None:
+def add(
+    api: Api, board: str, member: str, amount: Any, at: str | None, key: str | None, groups: object
+) -> None:
     """Add AMOUNT, which may be negative, to MEMBER on a 'sum', 'mean' or 'trend' BOARD.
 
     On a board with columns, AMOUNT names them: points=3,goals=2.
     """
-    _write(api, board, {"member": member, "add": amount, "at": at, "key": key})
+    _write(api, board, {"member": member, "add": amount, "at": at, "key": key, "groups": groups})
 
 
 @click.command(
@@ -48,6 +52,7 @@ def add(api: Api, board: str, member: str, amount: Any, at: str | None, key: str
 @click.option("--at", help="Event time (RFC 3339). Default: now.")
 @click.option("--data", help="JSON to store with the score (up to 1 KiB).")
 @click.option("--key", help="Result key, for boards that store results. Requires --at.")
+@entry_groups_option
 @api_options
 def score(
     api: Api,
@@ -57,6 +62,7 @@ def score(
     at: str | None,
     data: str | None,
     key: str | None,
+    groups: object,
 ) -> None:
     """Submit VALUE for MEMBER on a BOARD with rule 'best' or 'latest'.
 
@@ -68,7 +74,11 @@ def score(
         raise CommandError(
             f"--data: not JSON: {error}", "strings need JSON quotes: --data '\"text\"'"
         ) from None
-    _write(api, board, {"member": member, "score": value, "at": at, "data": parsed, "key": key})
+    _write(
+        api,
+        board,
+        {"member": member, "score": value, "at": at, "data": parsed, "key": key, "groups": groups},
+    )
 
 
 def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
@@ -104,6 +114,7 @@ WINDOW = click.option(
 @click.option(
     "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
 )
+@click.option("--group", help="Show only this group, for example country:DE.")
 @click.option("--live", is_flag=True, help="Stream updates until Ctrl-C.")
 @profiles_option
 @api_options
@@ -113,6 +124,7 @@ def top(
     window: str | None,
     limit: int,
     offset: int,
+    group: str | None,
     live: bool,
     profiles: str | None,
 ) -> None:
@@ -122,11 +134,14 @@ def top(
         if offset:
             raise CommandError("--offset cannot be used with --live")
         _follow(
-            api, board, f"{path}/live", {"window": window, "limit": limit, "profiles": profiles}
+            api,
+            board,
+            f"{path}/live",
+            {"window": window, "limit": limit, "group": group, "profiles": profiles},
         )
         return
     answer = api.get(
-        f"{path}/entries", window=window, limit=limit, offset=offset, profiles=profiles
+        f"{path}/entries", window=window, limit=limit, offset=offset, group=group, profiles=profiles
     )
     api.show(answer, lambda: _page(board, answer))
 
@@ -166,22 +181,26 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
     type=click.IntRange(0, 100),
     help="Neighbors on each side.",
 )
+@click.option("--group", help="Rank MEMBER within its group of this grouping, for example league.")
 @click.option("--previous", is_flag=True, help="Include the rank in the previous window.")
 @profiles_option
 @api_options
-def rank(
+def rank(  # noqa: PLR0913, PLR0917 -- one per option
     api: Api,
     board: str,
     member: str | None,
     value: Any,
     window: str | None,
     neighbors: int,
+    group: str | None,
     previous: bool,
     profiles: str | None,
 ) -> None:
     """Show MEMBER's rank and neighbors on BOARD, or the rank that a --score would have."""
     if (member is None) == (value is None):
         raise click.UsageError("specify either MEMBER or --score")
+    if member is None and group is not None:
+        raise click.UsageError("--group requires MEMBER")
     if member is None:
         _rank_of_score(api, board, to_text(value), window)
         return
@@ -190,6 +209,7 @@ def rank(
         path,
         window=window,
         neighbors=neighbors,
+        group=group,
         previous="true" if previous else None,
         profiles=profiles,
     )
@@ -242,8 +262,9 @@ def _rank_of_score(api: Api, board: str, text: str, window: str | None) -> None:
 
 
 def _of_window(board: str, answer: dict[str, Any]) -> str:
-    """The board's name, with the window's id unless it is `all`."""
-    return board if answer["window"] == "all" else f"{board}, {answer['window']}"
+    """The board's name, with the window's id unless it is `all`, and the group."""
+    name = board if answer["window"] == "all" else f"{board}, {answer['window']}"
+    return f"{name}, {safe(answer['group'])}" if "group" in answer else name
 
 
 def _ranked(lines: list[dict[str, Any]], title: str) -> Table:

@@ -59,6 +59,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     click.IntRange(1, 10_000),
     "Separate boards, such as game modes, that each player appears on.",
 )
+@_option("groupings", click.IntRange(0, 4), "Groupings per board, such as country and league.")
 @_option("reads", click.FloatRange(0), "Exact rank reads per player per day.")
 @_option("days", click.IntRange(1), "Daily windows retained, including the current one.")
 @_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")

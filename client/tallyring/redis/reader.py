@@ -67,13 +67,15 @@ class AsyncReader:
         window: str | None = None,
         limit: int = 10,
         offset: int = 0,
+        group: str | None = None,
         profiles: bool = False,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`."""
         _check_range("limit", limit, 1, PAGE_MAX)
         _check_range("offset", offset, 0, OFFSET_MAX)
+        _check_group(group, needs_value=True)
         _, entries, fields = await self._read(
-            board, window, lambda read: read.page(offset, limit), profiles
+            board, window, lambda read: read.page(offset, limit), profiles, group
         )
         return Page(entries=entries, offset=offset, **fields)
 
@@ -84,6 +86,7 @@ class AsyncReader:
         *,
         window: str | None = None,
         around: int = 0,
+        group: str | None = None,
         profiles: bool = False,
     ) -> Rank:
         """A member's rank, with `around` neighbors on each side.
@@ -93,11 +96,13 @@ class AsyncReader:
         """
         _check_name("member", member)
         _check_range("around", around, 0, AROUND_MAX)
+        _check_group(group, needs_value=False)
         index, entries, fields = await self._read(
-            board, window, lambda read: read.member(member, around), profiles
+            board, window, lambda read: read.member(member, around), profiles, group
         )
         if not entries:
             detail = f"member: {member!r} is not in window {fields['window']!r} of board {board!r}"
+            detail += "" if group is None else f", in group {group!r}"
             raise error("not_ranked", 404, detail, total=fields["total"])
         own = entries.pop([entry.member for entry in entries].index(member))
         return Rank(
@@ -179,13 +184,14 @@ class AsyncReader:
         window: str | None,
         query: Callable[[MergedRead], Awaitable[Ranking]],
         profiles: bool,
+        group: str | None = None,
     ) -> tuple[BoardIndex, list[RankedEntry], dict[str, Any]]:
         """Run a query. Returns the index, the entries and the fields common to all reads."""
         cached = self._discovery.cached(board)
 
         async def attempt(index: BoardIndex) -> tuple[BoardIndex, MergedRead, Ranking]:
             name = index.default if window is None else window
-            target = Target(index.topology, board, index.resolve(name, self._now_ms()))
+            target = Target(index.topology, board, index.resolve(name, self._now_ms()), group)
             read = MergedRead(self._shards, target)
             ranking = await query(read)
             # A named window without keys is empty, but only a fresh index proves that it exists.
@@ -197,6 +203,7 @@ class AsyncReader:
 
         index, read, ranking = await self._with_index(board, attempt)
         as_of, oldest_ms = _freshness(*[part.as_of for part in read.parts.values()])
+        bands = (index.group_bands or {}).get(group.partition(":")[0]) if group else index.bands
         entries = [
             RankedEntry(
                 rank=rank,
@@ -205,7 +212,7 @@ class AsyncReader:
                 reached_at=_datetime(row.reached_ms),
                 rounded=abbreviated(row.score) if index.rounded else None,
                 clamped=row.clamped,
-                band=band_of(index.bands, rank, read.total),
+                band=band_of(bands, rank, read.total),
             )
             for rank, row in ranking
             if read.encoding
@@ -216,6 +223,7 @@ class AsyncReader:
             "board": board,
             "window": read.target.window,
             "total": read.total,
+            "group": read.target.group,
             "as_of": dict(as_of),
             "max_lag_ms": None if oldest_ms is None else max(0, self._now_ms() - oldest_ms),
         }
@@ -264,6 +272,13 @@ def _check_range(field: str, value: int, least: int, most: int) -> None:
     if type(value) is not int or not least <= value <= most:
         detail = f"{field}: expected an integer from {least} to {most}, got {value!r}"
         raise error("malformed", 400, detail)
+
+
+def _check_group(group: str | None, *, needs_value: bool) -> None:
+    if group is not None:
+        _check_name("group", group)
+        if (needs_value or ":" in group) and not group.partition(":")[2]:
+            raise error("malformed", 400, f"group: expected NAME:VALUE, got {group!r}")
 
 
 def _check_name(field: str, name: str) -> None:

@@ -70,6 +70,9 @@ export type Correction = { window?: string; reason?: string; at?: number | strin
 export type Reading = { window?: string; after?: Pick<Written, "position" | "region"> | string };
 /** Options of reads that return rows. With `profiles`, each row has a `profile`, or null. */
 export type ReadingRows = Reading & { profiles?: boolean };
+/** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
+export type ReadingGroup = ReadingRows & { group?: string };
+export type GroupSize = Schemas["GroupSize"];
 /** Write options. With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = { ack?: "local" | "replicated" | undefined };
 type Query = Record<string, string | number | boolean | undefined>;
@@ -454,7 +457,7 @@ export class Client {
   rank<S = number>(
     board: string,
     member: string,
-    given: ReadingRows & { around?: number; details?: boolean } = {},
+    given: ReadingGroup & { around?: number; details?: boolean } = {},
   ): Promise<Rank<S>> {
     const query = { ...rowOptions(given), neighbors: given.around, details: given.details };
     return this.#read(given, "GET", path("boards", board, "entries", member), { query });
@@ -470,7 +473,7 @@ export class Client {
   /** The best `limit` members, skipping the first `offset`. */
   top<S = number>(
     board: string,
-    given: ReadingRows & { limit?: number; offset?: number } = {},
+    given: ReadingGroup & { limit?: number; offset?: number } = {},
   ): Promise<Page<S>> {
     const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
     return this.#read(given, "GET", path("boards", board, "entries"), { query });
@@ -479,7 +482,7 @@ export class Client {
   /** Yield all pages, best first. A member whose score does not change appears once. */
   async *pages<S = number>(
     board: string,
-    given: ReadingRows & { limit?: number } = {},
+    given: ReadingGroup & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const limit = given.limit ?? PAGE;
     let page = await this.top<S>(board, { ...given, limit });
@@ -494,7 +497,7 @@ export class Client {
   /** Yield the top page now and on every change, failing over between regions. */
   async *live<S = number>(
     board: string,
-    given: ReadingRows & { limit?: number } = {},
+    given: ReadingGroup & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const { position, region: first } = sought(given.after);
     const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
@@ -549,6 +552,18 @@ export class Client {
         silence.abort();
       }
       call.failed(region, failure);
+    }
+  }
+
+  /** Yield the groups of a grouping with their sizes, in the order of their values. */
+  async *groups(board: string, grouping: string, given: Reading = {}): AsyncGenerator<GroupSize> {
+    const where = path("boards", board, "groups", grouping);
+    let query: Query = { window: given.window, limit: PAGE };
+    for (let after = given; ; after = {}) {
+      const page: Schemas["GroupsAnswer"] = await this.#read(after, "GET", where, { query });
+      yield* page.groups;
+      if (page.next === null) return;
+      query = { window: page.window, limit: PAGE, cursor: page.next };
     }
   }
 
@@ -883,6 +898,6 @@ async function* events(
 }
 
 /** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
-function rowOptions(given: ReadingRows): Query {
-  return { window: given.window, profiles: given.profiles || undefined };
+function rowOptions(given: ReadingGroup): Query {
+  return { window: given.window, group: given.group, profiles: given.profiles || undefined };
 }

@@ -11,6 +11,7 @@ from typing import Protocol
 import click
 import redis
 
+from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
 from agent.errors import Refused
 from cluster.commands.terminal import plural
@@ -111,7 +112,18 @@ class FileSource:
         if "key" in table.records.fields:
             key = key_bytes(table.text(record, "key")).decode()
         named_data = data if data and table.records.fields["data"].required else None
-        return Row(record.line, member, stored, at_ms, key, data, read_ms, named_data)
+        return Row(
+            record.line, member, stored, at_ms, key, data, read_ms, named_data, self._groups(record)
+        )
+
+    def _groups(self, record: Record) -> str | None:
+        """Read the fields `groups.NAME` as JSON. An empty cell keeps the member's group."""
+        groups = {
+            name.removeprefix("groups."): value_bytes(self._table.text(record, name), name).decode()
+            for name in record.values
+            if name.startswith("groups.")
+        }
+        return json.dumps(groups, sort_keys=True) if groups else None
 
     def _times(self, record: Record) -> tuple[int, int]:
         """Return the time at which the row counts, and the time as it was read."""
