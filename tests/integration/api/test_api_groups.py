@@ -81,6 +81,20 @@ async def test_one_request_reads_the_board_a_country_and_a_division(api):
     assert (member["previous"]["group"], member["previous"]["rank"]) == ("country:DE", 2)
 
 
+async def test_each_occurrence_of_a_season_has_its_own_groups(api):
+    season = {"name": "season:s", "start": "2026-11-30T00:00:00Z", "every": "7d", "duration": "2d"}
+    await api.define("weekend", rule="sum", windows=[season], groups=GROUPS)
+    for days, tier in ((0, "bronze"), (7, "gold")):
+        await api.post("/v1/clock", {"now": EVENING + days * 86_400_000})
+        entry = {"member": "a", "add": 1, "groups": {"league": tier}}
+        position = (await api.post("/v1/boards/weekend/entries", entry)).body["position"]
+    for window, tier in (("season:s", "gold"), ("previous:season:s", "bronze")):
+        query = f"window={window}&after={position}"
+        own = (await api.get(f"/v1/boards/weekend/entries/a?group=league&{query}")).body
+        (listed,) = (await api.get(f"/v1/boards/weekend/groups/league?{query}")).body["groups"]
+        assert (listed["group"], listed["tier"]) == (own["group"], tier)
+
+
 async def test_streams_follow_their_group(api):
     url = (await api.post(f"{CUP}/live?group=country:FR", None)).body["url"]
     async with listening(api, "group=country:DE") as germany, api.session.get(api.url + url) as raw:
