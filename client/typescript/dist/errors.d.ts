@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

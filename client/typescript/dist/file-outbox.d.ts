@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "./errors.js";
 /** The subset of `fetch` that the client uses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];
@@ -8,4 +8,6 @@ export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
 /** Send all rows and add up the responses. */
 export declare function importRows(post: (entries: object[], window?: string) => Promise<Summary>, rows: Rows<object>, window: string | null): Promise<Imported>;
+/** Group rows into requests. */
+export declare function batches(rows: Rows<object>, size?: number): AsyncGenerator<object[]>;
 export {};

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */
@@ -23,10 +23,11 @@ export async function importRows(post, rows, window) {
     }
     return sum;
 }
-async function* batches(rows) {
+/** Group rows into requests. */
+export async function* batches(rows, size = BATCH_ROWS) {
     const batch = [];
     for await (const row of rows)
-        if (batch.push(row) === BATCH_ROWS)
+        if (batch.push(row) === size)
             yield batch.splice(0);
     if (batch.length)
         yield batch;

@@ -1,17 +1,19 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from c3cea2aa1cbde140
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
  */
 import type { components } from "../api.js";
 import type { OnRefused, Outbox, Tally } from "./delivery.js";
-import { BadCertificate } from "./errors.js";
+import { BadCertificate, Refused } from "./errors.js";
 import type { Entry } from "./errors.js";
 import { type Fetch } from "./http.js";
 import { type Imported, type Rows } from "./importing.js";
+import type { MemberProfile, Profile, ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export { type Entry, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export { BadCertificate, type Fetch, type Imported };
+export type { MemberProfile, Profile, ProfileWritten, ProfilesWritten };
 type Schemas = components["schemas"];
 /** A number, or values by name on boards with `columns`. */
 export type Score = number | Record<string, number>;
@@ -36,6 +38,20 @@ type Read = {
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+/** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
+export type ReadRequest = Schemas["Read"];
+export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
+export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
+export type Final = Schemas["FeedFinal"];
+export type Finals = Schemas["FinalsAnswer"];
+/** Selects a group and a version of final standings; by default all members and the current one. */
+export type FinalReading = {
+    group?: string;
+    version?: number;
+    generation?: number;
+    profiles?: boolean;
+};
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
     windows?: (string | Schemas["WindowSpec"])[];
@@ -61,6 +77,15 @@ export type Reading = {
     window?: string;
     after?: Pick<Written, "position" | "region"> | string;
 };
+/** Options of reads that return rows. With `profiles`, each row has a `profile`, or null. */
+export type ReadingRows = Reading & {
+    profiles?: boolean;
+};
+/** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
+export type ReadingGroup = ReadingRows & {
+    group?: string;
+};
+export type GroupSize = Schemas["GroupSize"];
 /** Write options. With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = {
     ack?: "local" | "replicated" | undefined;
@@ -129,6 +154,19 @@ export declare class Client {
     importResults(board: string, rows: Rows<Schemas["ImportedResult"]>, { dryRun }?: {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
+    /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
+    setProfile(member: string, name: string, given?: {
+        data?: unknown;
+        at?: number | string;
+    }): Promise<ProfileWritten>;
+    /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
+    setProfiles(rows: Rows<MemberProfile>): Promise<ProfilesWritten>;
+    /** Delete a member's profile and keep its scores. */
+    deleteProfile(member: string, given?: {
+        at?: number | string;
+    }): Promise<ProfileWritten>;
+    /** A member's profile; null if it has none. */
+    profile(member: string, given?: Pick<Reading, "after">): Promise<Profile | null>;
     /** Queue entries in the outbox. They are sent in batches in the background. */
     sendLater(...entries: Entry[]): Promise<void>;
     /** Aggregates frequent increments in memory and sends them once per second. */
@@ -141,27 +179,47 @@ export declare class Client {
      */
     close(): Promise<void>;
     /** A member's rank, with `around` neighbors on each side. `details: false` omits `data`. */
-    rank<S = number>(board: string, member: string, given?: Reading & {
+    rank<S = number>(board: string, member: string, given?: ReadingGroup & {
         around?: number;
         details?: boolean;
     }): Promise<Rank<S>>;
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
     /** The best `limit` members, skipping the first `offset`. */
-    top<S = number>(board: string, given?: Reading & {
+    top<S = number>(board: string, given?: ReadingGroup & {
         limit?: number;
         offset?: number;
     }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
-    pages<S = number>(board: string, given?: Reading & {
+    pages<S = number>(board: string, given?: ReadingGroup & {
         limit?: number;
     }): AsyncGenerator<Page<S>>;
     /** Yield the top page now and on every change, failing over between regions. */
-    live<S = number>(board: string, given?: Reading & {
+    live<S = number>(board: string, given?: ReadingGroup & {
         limit?: number;
     }): AsyncGenerator<Page<S>>;
+    /** Yield the groups of a grouping with their sizes, in the order of their values. */
+    groups(board: string, grouping: string, given?: Reading): AsyncGenerator<GroupSize>;
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-    among<S = number>(board: string, members: string[], given?: Reading): Promise<Among<S>>;
+    among<S = number>(board: string, members: string[], given?: ReadingRows): Promise<Among<S>>;
+    /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+    read<S = number>(reads: ReadRequest[], given?: Pick<Reading, "after">): Promise<ReadResult<S>[]>;
+    /** A member's certified rank, score and band. */
+    finalRank<S = number>(board: string, window: string, member: string, query?: FinalReading): Promise<FinalRank<S>>;
+    /** A page of certified standings, overall or of a `group` such as `country:DE`. */
+    finalTop<S = number>(board: string, window: string, given?: FinalReading & {
+        limit?: number;
+        offset?: number;
+    }): Promise<FinalPage<S>>;
+    /** The certified and revised standings after a cursor. Deduplicate them by `id`. */
+    finals(cursor?: string, given?: {
+        board?: string;
+        limit?: number;
+    }): Promise<Finals>;
+    /** Yield all pages of an item of the feed; throws `final_changed` if a region has other rows. */
+    finalPages<S = number>(final: Final, { limit }?: {
+        limit?: number | undefined;
+    }): AsyncGenerator<FinalPage<S>>;
     /** A counter's value; 0 if it was never written. */
     counter(name: string, given?: Pick<Reading, "after">): Promise<number>;
     /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */

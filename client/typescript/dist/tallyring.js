@@ -1,8 +1,9 @@
-// Made by `make typescript` from c1310ccb8d953326
+// Made by `make typescript` from c3cea2aa1cbde140
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";
 import { importRows } from "./importing.js";
+import { sendProfiles } from "./profiles.js";
 export { OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export { BadCertificate };
 const ANSWER_MS = 5_000; // of one try
@@ -21,6 +22,8 @@ const ELSEWHERE_MS = 50; // in which another region is tried first, if there is 
 const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 /** Refusals of a region that has no ranks, or lacks the write of `after`. */
 const LACKS = ["rank_store_down", "too_stale"];
+const READS_PATH = "/v1/ranks";
+const refusedRead = (problem) => new Refused(problem, problem.status, 1_000);
 /** For all waiting: the clock of `Date` may be set back meanwhile. */
 const nowMs = () => Math.floor(performance.now());
 class Region {
@@ -255,6 +258,36 @@ export class Client {
     importResults(board, rows, { dryRun = false } = {}) {
         return importRows(this.#importer(board, "results", dryRun), rows, null);
     }
+    /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
+    setProfile(member, name, given = {}) {
+        return this.#writeProfile("PUT", member, { body: { name, data: given.data, at: given.at } });
+    }
+    /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
+    setProfiles(rows) {
+        const post = (profiles) => this.request("POST", "/v1/profiles", { body: { profiles }, query: { partial: true } });
+        return sendProfiles(post, rows);
+    }
+    /** Delete a member's profile and keep its scores. */
+    deleteProfile(member, given = {}) {
+        return this.#writeProfile("DELETE", member, { query: { at: given.at } });
+    }
+    /** A member's profile; null if it has none. */
+    async profile(member, given = {}) {
+        try {
+            const { name, data } = await this.#read(given, "GET", path("profiles", member), {}, false);
+            return { name, data };
+        }
+        catch (error) {
+            if (error instanceof Refused && error.code === "unknown_profile")
+                return null;
+            throw error;
+        }
+    }
+    async #writeProfile(method, member, options) {
+        const call = new Call(this.#regions, nowMs() + this.#timeoutMs);
+        const receipt = await this.#answer(call, method, path("profiles", member), options);
+        return { ...receipt, region: call.region.url };
+    }
     /** Queue entries in the outbox. They are sent in batches in the background. */
     async sendLater(...entries) {
         await this.#started().put(entries.map(made));
@@ -283,7 +316,7 @@ export class Client {
     }
     /** A member's rank, with `around` neighbors on each side. `details: false` omits `data`. */
     rank(board, member, given = {}) {
-        const query = { window: given.window, neighbors: given.around, details: given.details };
+        const query = { ...rowOptions(given), neighbors: given.around, details: given.details };
         return this.#read(given, "GET", path("boards", board, "entries", member), { query });
     }
     /** The rank that a score would have, without writing it. */
@@ -294,7 +327,7 @@ export class Client {
     }
     /** The best `limit` members, skipping the first `offset`. */
     top(board, given = {}) {
-        const query = { window: given.window, limit: given.limit ?? 10, offset: given.offset };
+        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
         return this.#read(given, "GET", path("boards", board, "entries"), { query });
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */
@@ -303,7 +336,7 @@ export class Client {
         let page = await this.top(board, { ...given, limit });
         yield page;
         while (page.next !== null) {
-            const query = { window: page.window, limit, cursor: page.next };
+            const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
             page = await this.#read({}, "GET", path("boards", board, "entries"), { query });
             yield page;
         }
@@ -329,7 +362,7 @@ export class Client {
             let failure = new Unreachable(`${region.url} closed the stream`);
             let lacks = after === undefined ? undefined : late(); // why it is left where it is silent
             try {
-                const query = { window: given.window, limit: given.limit ?? 10, after };
+                const query = { ...rowOptions(given), limit: given.limit ?? 10, after };
                 const url = region.url + path("boards", board, "live") + search(query);
                 const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
                 const response = await this.#fetch(url, { headers, signal: silence.signal });
@@ -370,10 +403,59 @@ export class Client {
             call.failed(region, failure);
         }
     }
+    /** Yield the groups of a grouping with their sizes, in the order of their values. */
+    async *groups(board, grouping, given = {}) {
+        const where = path("boards", board, "groups", grouping);
+        let query = { window: given.window, limit: PAGE };
+        for (let after = given;; after = {}) {
+            const page = await this.#read(after, "GET", where, { query });
+            yield* page.groups;
+            if (page.next === null)
+                return;
+            query = { window: page.window, limit: PAGE, cursor: page.next };
+        }
+    }
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
     among(board, members, given = {}) {
-        const options = { body: { members }, query: { window: given.window } };
+        const options = { body: { members }, query: rowOptions(given) };
         return this.#read(given, "POST", path("boards", board, "among"), options);
+    }
+    /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+    async read(reads, given = {}) {
+        const batch = await this.#read(given, "POST", READS_PATH, { body: { reads } });
+        const { includes_after } = batch;
+        return batch.reads.map((result) => {
+            if (!result.code)
+                return { ...result, includes_after };
+            return !includes_after && MAY_CHANGE.includes(result.code) ? late() : refusedRead(result);
+        });
+    }
+    /** A member's certified rank, score and band. */
+    finalRank(board, window, member, query = {}) {
+        const where = path("boards", board, "windows", window, "final", member);
+        return this.request("GET", where, { query });
+    }
+    /** A page of certified standings, overall or of a `group` such as `country:DE`. */
+    finalTop(board, window, given = {}) {
+        const query = { ...given, limit: given.limit ?? 10 };
+        return this.request("GET", path("boards", board, "windows", window, "final"), { query });
+    }
+    /** The certified and revised standings after a cursor. Deduplicate them by `id`. */
+    finals(cursor, given = {}) {
+        return this.request("GET", path("finals"), { query: { ...given, cursor } });
+    }
+    /** Yield all pages of an item of the feed; throws `final_changed` if a region has other rows. */
+    async *finalPages(final, { limit = PAGE } = {}) {
+        const { board, window, version, generation } = final;
+        for (let offset = 0; offset < final.members; offset += limit) {
+            const page = await this.finalTop(board, window, { version, generation, limit, offset });
+            if (page.certificate.hash !== final.hash) {
+                const detail = `${window} of board ${board} has another hash than the feed listed`;
+                const problem = { code: "final_changed", detail, status: 412, definite: true };
+                throw refusedRead(problem);
+            }
+            yield page;
+        }
     }
     /** A counter's value; 0 if it was never written. */
     async counter(name, given = {}) {
@@ -439,10 +521,15 @@ export class Client {
                 const response = await send(this.#fetch, url, { method, headers, body, signal });
                 if (response.ok) {
                     const answer = await response.json();
-                    call.succeeded(region);
-                    return answer;
+                    // If every read of a batch failed temporarily, another region may serve it.
+                    if (where !== READS_PATH || !answer.reads.every((read) => read.status >= 500)) {
+                        call.succeeded(region);
+                        return answer;
+                    }
+                    failure = refusedRead(answer.reads[0]);
                 }
-                failure = await errorOf(response);
+                else
+                    failure = await errorOf(response);
             }
             catch (error) {
                 failure = unreachable(region.url, error);
@@ -619,4 +706,8 @@ async function* events(body) {
             };
         }
     }
+}
+/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+function rowOptions(given) {
+    return { window: given.window, group: given.group, profiles: given.profiles || undefined };
 }

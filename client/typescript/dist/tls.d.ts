@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3af5d6aa8e49a645
+// Made by `make typescript` from c3cea2aa1cbde140
 import type { Fetch } from "./http.js";
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
