@@ -30,7 +30,7 @@ from bench.workload import POLL_S, START_S, call, metric
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 
-RESULTS_PER_S = 300
+RESULTS_PER_S = 250
 WARM_UP_S = 1.0
 SCRUB_TURN = 5  # in multiples of `Scale.seconds`
 BATCH, HOUR_MS = 1_000, 3_600_000

@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json match peer footprint | python -m bench.unit_costs
+python -m bench --json game match peer footprint | python -m bench.unit_costs
 """
 
 from __future__ import annotations
@@ -8,10 +8,11 @@ from __future__ import annotations
 import json
 import sys
 
+from bench.game import READ_COST, RESULT_COST
 from cluster.sizing import COSTS_FILE
 
 FIGURES = {
-    "result_us": "CPU per result, 100 per request, main process",
+    "result_us": RESULT_COST,
     "flush_us": "CPU per batched result, flush process",
     "merge_us": "CPU per keyed result at the receiving peer",
     "written_bytes": "disk writes per batched result",
@@ -21,7 +22,7 @@ FIGURES = {
     "key_bytes": "disk per idempotency key",
     "final_bytes": "disk per row of final standings",
     "redis_update_us": "Redis CPU per rank update",
-    "read_us": "agent CPU per rank read",
+    "read_us": READ_COST,
     "read_shard_us": "agent CPU per rank read and additional shard",
     "redis_read_us": "Redis CPU per rank read",
     "redis_read_shard_us": "Redis CPU per rank read and additional shard",
@@ -29,11 +30,13 @@ FIGURES = {
 
 
 def main() -> None:
-    """Read the benchmark's JSON from standard input and rewrite the costs file."""
+    """Read the benchmark's JSON from standard input, and replace the costs that it includes."""
     medians = {figure["name"]: figure["median"] for figure in json.load(sys.stdin)}
-    if missing := [name for name in FIGURES.values() if name not in medians]:
-        sys.exit(f"error: the benchmark output lacks: {'; '.join(missing)}")
-    costs = {field: round(medians[name], 1) for field, name in FIGURES.items()}
+    new = {field: round(medians[name], 1) for field, name in FIGURES.items() if name in medians}
+    if not new:
+        sys.exit("error: the benchmark output has no unit costs")
+    print(f"updated: {', '.join(new)}")
+    costs = json.loads(COSTS_FILE.read_text()) | new
     COSTS_FILE.write_text(json.dumps(costs, indent=2) + "\n")
 
 

@@ -28,7 +28,10 @@ STEP_S, SIMULATED_S = 0.005, 30.0
 
 @dataclass(frozen=True, slots=True)
 class UnitCosts:
-    """Measured costs. bench/unit_costs.py names the figure behind each field."""
+    """Measured costs. bench/unit_costs.py names the figure behind each field.
+
+    result_us, read_us: under a game's mix of small requests. A read includes one top-100 page.
+    """
 
     result_us: float
     flush_us: float
