@@ -29,6 +29,7 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.finals.standings import (
     LateList,
     Ordered,
+    Paced,
     Summed,
     differences,
     entry_writers,
@@ -100,7 +101,7 @@ class Copies:
             if not copy.fits(ordered.summed.total):
                 return None
             hash_ = await run(ordered.hash, copy.key, Pace())
-            parts = copied_parts(copy, ordered, hash_)
+            parts = copied_parts(copy, ordered, hash_, pace=Pace())
             while (part := await run(next, parts, None)) is not None:
                 await self._queue.submit(part)
                 await asyncio.sleep(REST_S if part.members is None else 0)
@@ -239,10 +240,11 @@ def copied_parts(
     *,
     chunk_rows: int = CHUNK_ROWS,
     at_once: int = CHUNKS_AT_ONCE,
+    pace: Paced = lambda: None,
 ) -> Iterator[StoreFinalChunks]:
     """The operations that store sorted standings, `at_once` chunks each."""
     space, erased = copy.window.space, copy.state.erased
-    rows, (_, members, lsn) = ordered.rows(copy.key), ordered.summed
+    rows, (_, members, lsn) = ordered.rows(copy.key, pace), ordered.summed
     numbers = range(last_chunk(members, chunk_rows) + 1)
     for start in numbers[::at_once]:
         part = numbers[start : start + at_once]

@@ -109,22 +109,24 @@ class Ordered:
         db.execute("COMMIT")
         self.summed = Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
 
-    def rows(self, key: bytes) -> Iterator[FinalRow]:
+    def rows(self, key: bytes, pace: Paced = lambda: None) -> Iterator[FinalRow]:
         """The rows of the final, best first."""
         placed = self._placed
         way = "ASC" if placed.encoding.low else "DESC"
         rows = self._db.execute(
             f"SELECT score, reached, member FROM rows ORDER BY score {way}, tie {way}, member {way}"  # noqa: S608 -- constants
         )
-        return ranked_rows(rows, placed.space, key, shared=placed.encoding.ties == "shared")
+        shared = placed.encoding.ties == "shared"
+        for number, row in enumerate(ranked_rows(rows, placed.space, key, shared=shared), 1):
+            yield row
+            if number % PAGE_CELLS == 0:
+                pace()
 
     def hash(self, key: bytes, pace: Paced) -> bytes:
         """The hash of the final."""
         digest = FinalHash(self._placed.space)
-        for row in self.rows(key):
+        for row in self.rows(key, pace):
             digest.add(row)
-            if digest.members % PAGE_CELLS == 0:
-                pace()
         return digest.digest()
 
     def close(self) -> None:
