@@ -101,12 +101,13 @@ class RankClient:
         servers = Servers.of(url)
         options: dict[str, Any] = dict(parse_url(servers.url))
         self._endpoint = Endpoint.of(options)
-        self._timeout_s: float = min(timeout_s, options.get("socket_timeout", math.inf))
+        self._timeout_s = timeout_s
         self._silent = False  # whether the last command timed out
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
         self.renewal = renewal or Renewal()
-        self._slots = asyncio.Semaphore(options.get("max_connections", connections_max))
-        self._opened_s: dict[Connection, float] = {}
+        self._connections_max: int = options.get("max_connections", connections_max)
+        self._opened_s: dict[Connection, float] = {}  # idle, in use or being opened
+        self._released = asyncio.Event()
         self._idle: list[Connection] = []
         self._finder = None
         if servers.kind or (replica and self._endpoint.path is None):
@@ -171,13 +172,14 @@ class RankClient:
         self, commands: Sequence[Command], harmless: type[RedisError] = NoScriptError
     ) -> list[Any]:
         """Make one round trip. Any error but a `harmless` one replaces all connections."""
+        deadline_s = asyncio.get_running_loop().time() + self._limit_s
         try:
-            async with asyncio.timeout(self._limit_s), self._slots:
-                connection = self._take_idle() or await self._connect()
-                try:
-                    replies = await connection.send(commands)
-                finally:
-                    self._idle.append(connection)
+            connection = self._take_idle() or await self._acquire(deadline_s)
+            try:
+                replies = await connection.send(commands, deadline_s)
+            finally:
+                self._idle.append(connection)
+                self._released.set()
         except harmless:
             self._silent = False
             raise
@@ -206,14 +208,23 @@ class RankClient:
             self._discard(connection)
         return None
 
+    async def _acquire(self, deadline_s: float) -> Connection:
+        """Open a connection, or wait for one if there are too many."""
+        async with asyncio.timeout_at(deadline_s):
+            while len(self._opened_s) >= self._connections_max:
+                self._released.clear()
+                await self._released.wait()
+                if connection := self._take_idle():
+                    return connection
+            return await self._connect()
+
     async def _connect(self) -> Connection:
-        began_s, endpoint, finder = time.monotonic(), self._endpoint, self._finder
-        if finder is not None:
-            endpoint = replace(endpoint, address=await finder.find(self.renewal.since_s))
-        connection = Connection(endpoint)
-        self._opened_s[connection] = began_s
+        connection, endpoint, finder = Connection(), self._endpoint, self._finder
+        self._opened_s[connection] = time.monotonic()
         try:
-            await connection.open()
+            if finder is not None:
+                endpoint = replace(endpoint, address=await finder.find(self.renewal.since_s))
+            await connection.open(endpoint)
             if finder is not None and finder.reads_in_cluster:
                 await connection.call("READONLY")
         except BaseException:
@@ -224,6 +235,7 @@ class RankClient:
     def _discard(self, connection: Connection) -> None:
         connection.close()
         del self._opened_s[connection]
+        self._released.set()
 
     async def close(self) -> None:
         """Close the connections, including those in use."""

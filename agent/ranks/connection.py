@@ -7,6 +7,7 @@ costs more CPU time per command than the rest of a rank read.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -43,6 +44,7 @@ class Endpoint:
     db: int
     client_name: str | None
     connect_timeout_s: float | None
+    reply_timeout_s: float | None
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Endpoint:
@@ -58,6 +60,7 @@ class Endpoint:
             db=options.get("db", 0),
             client_name=options.get("client_name", "tallyring"),
             connect_timeout_s=options.get("socket_connect_timeout"),
+            reply_timeout_s=options.get("socket_timeout"),
         )
 
     def __repr__(self) -> str:
@@ -66,10 +69,13 @@ class Endpoint:
 
 
 class Connection(asyncio.Protocol):
-    """A connection for one caller at a time, who must limit how long it waits."""
+    """A connection for one caller at a time.
 
-    def __init__(self, endpoint: Endpoint) -> None:
-        self._endpoint = endpoint
+    The caller must limit how long `open` and `call` take; `send` has its own deadline.
+    """
+
+    def __init__(self) -> None:
+        self._endpoint: Endpoint | None = None
         self._loop = asyncio.get_running_loop()
         self._parser = hiredis.Reader(InvalidResponse, DefaultParser.parse_error)
         self._transport: asyncio.Transport | None = None
@@ -77,10 +83,13 @@ class Connection(asyncio.Protocol):
         self._expected = 0
         self._waiter: asyncio.Future[None] | None = None
         self._error: Exception | None = None
+        self._deadline_s = math.inf
+        self._timer: asyncio.TimerHandle | None = None  # outlives calls, as timers are costly
+        self._timer_s = math.inf
 
-    async def open(self) -> None:
+    async def open(self, endpoint: Endpoint) -> None:
         """Connect, authenticate and select the database. The caller closes it, even on failure."""
-        endpoint, loop = self._endpoint, self._loop
+        self._endpoint, loop = endpoint, self._loop
         try:
             async with asyncio.timeout(endpoint.connect_timeout_s):
                 if endpoint.path is not None:
@@ -112,17 +121,22 @@ class Connection(asyncio.Protocol):
         """Send one command and return its reply."""
         return (await self.send([command]))[0]
 
-    async def send(self, commands: Sequence[Command]) -> list[Any]:
+    async def send(self, commands: Sequence[Command], deadline_s: float = math.inf) -> list[Any]:
         """Send commands in one round trip and return their replies.
 
         Raises:
             RedisError: the first error reply, or the loss of the connection.
+            TimeoutError: the event loop's clock reached `deadline_s`.
         """
         if self._transport is None or not self.is_ready:
             raise self._error or self._closed()
+        if self._endpoint and self._endpoint.reply_timeout_s:
+            deadline_s = min(deadline_s, self._loop.time() + self._endpoint.reply_timeout_s)
         self._transport.write(b"".join(map(_pack, commands)))
         replies = self._replies = []
-        self._expected = len(commands)
+        self._expected, self._deadline_s = len(commands), deadline_s
+        if deadline_s < self._timer_s:
+            self._set_timer(deadline_s)
         self._waiter = self._loop.create_future()
         try:
             await self._waiter
@@ -167,7 +181,21 @@ class Connection(asyncio.Protocol):
         """Fail the current call."""
         self._transport = None
         self._error = self._error or self._closed(exc)
+        self._set_timer(math.inf)
         self._wake()
+
+    def _set_timer(self, at_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None if at_s == math.inf else self._loop.call_at(at_s, self._check_deadline)
+        self._timer_s = at_s
+
+    def _check_deadline(self) -> None:
+        if self._expected and self._deadline_s <= self._timer_s:
+            self._error = TimeoutError()
+            self.close()
+        else:
+            self._set_timer(self._deadline_s if self._expected else math.inf)
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():

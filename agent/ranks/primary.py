@@ -106,7 +106,13 @@ class Finder:
         self._kind, self._service = servers.kind, servers.service
         self._slot = crc_hqx(tag.encode(), 0) % SLOTS
         self._replica = replica
-        self._endpoint = replace(Endpoint.of(options), db=0, client_name=None)
+        self._endpoint = replace(
+            Endpoint.of(options),
+            db=0,
+            client_name=None,
+            connect_timeout_s=None,
+            reply_timeout_s=None,
+        )
         self._configured = servers.addresses or (self._endpoint.address,)
         self._discovered: Sequence[Address] = ()  # the cluster's nodes, as last reported
         self._preferred = self._configured[0]  # the last server that knew the primary
@@ -176,10 +182,10 @@ class Finder:
         raise NoServerError(f"could not discover the primary from {names}{cause}")
 
     async def _request(self, address: Address) -> list[Address]:
-        server = Connection(replace(self._endpoint, address=address))
+        server = Connection()
         try:
             async with asyncio.timeout(ASK_S):
-                await server.open()
+                await server.open(replace(self._endpoint, address=address))
             async with asyncio.timeout(ASK_S):
                 return await self._ask(server, address)
         finally:

@@ -151,3 +151,17 @@ async def test_an_unusable_reply_is_a_redis_error(reply, error):
     async with listening(respond) as port, client_of(f"redis://127.0.0.1:{port}") as client:
         with pytest.raises(error):
             await client.command("PING")
+
+
+async def test_socket_timeout_limits_a_reply_but_not_the_wait_for_a_connection():
+    received = []
+
+    async def never_reply(reader, _):
+        received.append(await reader.read())
+
+    async with listening(never_reply) as port:
+        async with client_of(f"redis://127.0.0.1:{port}?socket_timeout=0.1") as client:
+            commands = [client.command("PING") for _ in range(3)]
+            outcomes = await asyncio.gather(*commands, return_exceptions=True)
+        assert [type(each) for each in outcomes] == [TimeoutError] * 3
+        await eventually(lambda: len(received) == 3)
