@@ -1,7 +1,8 @@
 """Request coalescing: concurrent requests about one subject are answered by one call.
 
 The first caller waits for one turn of the event loop, and for an earlier call about the same
-subject. Requests that arrive until then join its batch.
+subject. Requests that arrive until then join its batch. On a busy loop each turn adds latency, so
+small batches wait no longer than that, and a caller that expects no company can skip the turn.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import Generic, TypeVar
 
 from agent.errors import copy_of
 
-LINGER_MAX = 4  # extra waits for a growing batch; a lone request has none
+LINGER_MAX = 4  # extra waits for a growing batch
+LINGER_REQUESTS_MIN = 6  # a batch of this size indicates that CPU time matters more than latency
 
 Subject = TypeVar("Subject", bound=Hashable)
 Request = TypeVar("Request")
@@ -45,13 +47,16 @@ class Coalescer(Generic[Subject, Request, Answer]):
         self._batches: dict[Subject, _Batch[Request, Answer]] = {}
         self._calling: dict[Subject, asyncio.Lock] = {}
 
-    async def ask(self, subject: Subject, request: Request) -> Answer:
-        """The answer to one request. What `call` raises, every request of the batch gets."""
+    async def ask(self, subject: Subject, request: Request, *, alone: bool = False) -> Answer:
+        """The answer to one request. What `call` raises, every request of the batch gets.
+
+        alone: no other request is expected in this turn of the event loop.
+        """
         while True:
             batch = self._batches.get(subject)
             if batch is None or len(batch.requests) >= self._requests_max:
                 batch = self._batches[subject] = _Batch([request])
-                return await self._lead(subject, batch)
+                return await self._lead(subject, batch, alone)
             batch.requests.append(request)
             answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
             batch.waiting.append(answer)
@@ -60,13 +65,15 @@ class Coalescer(Generic[Subject, Request, Answer]):
             except _Abandoned:
                 continue
 
-    async def _lead(self, subject: Subject, batch: _Batch[Request, Answer]) -> Answer:
+    async def _lead(self, subject: Subject, batch: _Batch[Request, Answer], alone: bool) -> Answer:
         """Make the call of a batch and hand out its answers; returns the first one."""
         lock = self._calling.setdefault(subject, asyncio.Lock())
         try:
-            await asyncio.sleep(0)
+            if not alone:
+                await asyncio.sleep(0)
             async with lock:
-                await self._linger(batch)
+                if len(batch.requests) >= LINGER_REQUESTS_MIN:
+                    await self._linger(batch)
                 self._close(subject, batch)
                 first, *others = await self._call(subject, batch.requests)
         except BaseException as error:  # every caller of the batch gets it, whatever it is

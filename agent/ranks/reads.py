@@ -74,7 +74,10 @@ class Cursor(NamedTuple):
 
 
 class Ranks:
-    """Reads ranks from Redis. See `SortedSets` for the arguments and errors."""
+    """Reads ranks from Redis. See `SortedSets` for the arguments and errors.
+
+    is_quiet: the last batch had only one read, so waiting for more would only add latency.
+    """
 
     def __init__(
         self,
@@ -87,6 +90,7 @@ class Ranks:
         self.sets = SortedSets(config, client, readers, projector, replica)
         self._coalescer: Coalescer[object, tuple[BoardWindow, Step], View]
         self._coalescer = Coalescer(self._answer, QUERIES_MAX)
+        self.is_quiet = True
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
         """At most `limit` members after the best `offset`, best first."""
@@ -160,11 +164,13 @@ class Ranks:
 
     def _ask(self, placed: BoardWindow, step: Step) -> Awaitable[View]:
         # The waiting requests keep the board alive, so its ID identifies the definition.
-        return self._coalescer.ask((id(placed.board), placed.window), (placed, step))
+        subject = id(placed.board), placed.window
+        return self._coalescer.ask(subject, (placed, step), alone=self.is_quiet)
 
     def _answer(
         self, _: object, requests: Sequence[tuple[BoardWindow, Step]]
     ) -> Awaitable[list[View]]:
+        self.is_quiet = len(requests) == 1
         return self._views(requests[0][0], [step for _, step in requests])
 
     async def _views(self, placed: BoardWindow, steps: Sequence[Step]) -> list[View]:

@@ -65,7 +65,7 @@ class Region:
         policy = PolicyCopies(self.shards, self.queue, self.readers)
         object.__setattr__(self, "policy", policy)
         object.__setattr__(self, "freshness", FreshnessCache(self.now_ms))
-        object.__setattr__(self, "standings", Standings(self.readers, self.shards))
+        object.__setattr__(self, "standings", Standings(self.readers, self.shards, self.ranks))
 
     def position(self, state: State) -> str:
         """The position of a state of this agent: a read `after` it includes all of the state."""

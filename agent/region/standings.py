@@ -15,7 +15,7 @@ from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.coalesce import Coalescer
-from agent.ranks.reads import Ranked
+from agent.ranks.reads import Ranked, Ranks
 from agent.region.merged_ranks import ShardMembers, about
 from agent.region.shard_client import ShardCall, Shards
 from agent.store.readers import Readers
@@ -31,7 +31,8 @@ _Standings = list[Standing | None]
 class Standings:
     """Reads members' standings; several requests share one snapshot."""
 
-    def __init__(self, readers: Readers, shards: Shards) -> None:
+    def __init__(self, readers: Readers, shards: Shards, ranks: Ranks) -> None:
+        self._ranks = ranks
         self._readers = readers
         self._shards = shards
         self._coalescer: Coalescer[tuple[int, bytes], _Request, _Standings] = Coalescer(
@@ -45,7 +46,8 @@ class Standings:
             return standings
         members = [ranked.member.encode(errors="replace") for ranked in shown]
         if self._shards.count == 1:
-            return await self.here(placed, members)
+            subject, alone = (0, placed.space), self._ranks.is_quiet
+            return await self._coalescer.ask(subject, (placed, members), alone=alone)
         if len(shown) == 1:
             return await self._of_shard(placed, self._shards.of(shown[0].member), members)
         places: dict[int, list[int]] = {}
