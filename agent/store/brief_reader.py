@@ -3,7 +3,8 @@
 The event loop blocks until such a read ends, for at most `WAIT_S`. That is much cheaper than an
 asynchronous hand-over, in which the thread competes with the loop for the interpreter lock after
 every statement and then has to wake it. A read that takes longer continues in the background, and
-the loop does not block again for `PAUSE_S`. A slow disk therefore cannot stall it.
+the loop does not block again for `PAUSE_S`. Waits in one turn of the loop are limited to about
+`TURN_S` together. A slow disk therefore cannot stall it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Any, TypeVar, cast
 Result = TypeVar("Result")
 WAIT_S = 0.002
 PAUSE_S = 0.05
+TURN_S = 0.004
 
 
 class BriefReader:
@@ -29,17 +31,19 @@ class BriefReader:
     def __init__(self) -> None:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._available_s = 0.0
+        self._blocked_s = 0.0  # reset in the turn after it reaches TURN_S
         self._thread = threading.Thread(target=self._work, name="tallyring-brief", daemon=True)
         self._thread.start()
 
     @property
     def is_available(self) -> bool:
-        """Whether `run` may be called: no slow read is running or has just ended."""
-        return time.monotonic() >= self._available_s
+        """Whether `run` may be called: no slow read is recent, and this turn has time left."""
+        return self._blocked_s < TURN_S and time.monotonic() >= self._available_s
 
     async def run(self, function: Callable[[], Result]) -> Result:
         """Return the function's result or raise its exception."""
         outcome: SimpleQueue[Any] = SimpleQueue()
+        began_s = time.monotonic()
         self._jobs.put(partial(_attempt, function, outcome))
         try:
             result, error = outcome.get(timeout=WAIT_S)
@@ -49,9 +53,16 @@ class BriefReader:
             self._jobs.put(partial(self._resume, ended))
             await asyncio.wrap_future(ended)
             result, error = outcome.get_nowait()
+        else:
+            self._blocked_s += time.monotonic() - began_s
+            if self._blocked_s >= TURN_S:
+                asyncio.get_running_loop().call_soon(self._begin_turn)
         if error is not None:
             raise error
         return cast("Result", result)
+
+    def _begin_turn(self) -> None:
+        self._blocked_s = 0.0
 
     def _resume(self, ended: Future[None]) -> None:
         self._available_s = time.monotonic() + PAUSE_S

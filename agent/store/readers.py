@@ -42,6 +42,7 @@ class Readers:
 
         self._threads = ThreadPoolExecutor(THREADS, "tallyring-reader", take_connection)
         self._brief = BriefReader()  # uses the last connection
+        self._newest: SqliteSnapshot | None = None  # of `_look_up`
         self._reads = asyncio.Semaphore(READS_MAX)
         self._damage = ""
         self._damaged = asyncio.Event()
@@ -64,11 +65,14 @@ class Readers:
             raise self._error_of(error) from error
 
     async def read_briefly(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
-        """As `read`, for a few point lookups that a client is waiting for; see `BriefReader`."""
+        """As `read`, for a few lookups that a client is waiting for; see `BriefReader`.
+
+        `function` may only call `totals_of` and `values_of`, and may run twice.
+        """
         if not self._brief.is_available:
             return await self.read(function)
         try:
-            return await self._brief.run(partial(self._read_on, self._connections[-1], function))
+            return await self._brief.run(partial(self._look_up, function))
         except sqlite3.Error as error:
             raise self._error_of(error) from error
 
@@ -128,6 +132,7 @@ class Readers:
 
         async def look() -> float:
             nonlocal looks, number
+            self._newest = None  # it would keep flushed memtables in memory
             looks, before, number = looks + 1, number, self.store.view.number
             if await self._on_tables(self.store.flush_sealed):
                 looks, number = 0, -1  # a writer that waited for that flush is not idle
@@ -149,11 +154,20 @@ class Readers:
         raise StoreError(self._damage)
 
     def _in_snapshot(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
-        return self._read_on(self._local.db, function)
+        with self.store.snapshot(self._local.db) as snapshot:
+            return function(snapshot)
 
-    def _read_on(
-        self, db: sqlite3.Connection, function: Callable[[SqliteSnapshot], Result]
-    ) -> Result:
+    def _look_up(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
+        """Run lookups by key without a transaction, which would cost more than they do.
+
+        While a view is the newest, a flush only writes what its memtables hide.
+        """
+        db, view, snapshot = self._connections[-1], self.store.look(), self._newest
+        if snapshot is None or snapshot.view is not view:
+            snapshot = self._newest = SqliteSnapshot(db, view)
+        result = function(snapshot)
+        if self.store.look() is view:
+            return result
         with self.store.snapshot(db) as snapshot:
             return function(snapshot)
 

@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 import threading
+import time
 
 import pytest
 
@@ -88,3 +89,47 @@ async def test_errors_reach_the_caller(api):
     with pytest.raises(StoreError) as raised:
         await readers.read_briefly(lambda snapshot: snapshot.connection.execute("SELECT nothing"))
     assert isinstance(raised.value.__cause__, sqlite3.Error)
+
+
+async def test_a_lookup_that_is_overtaken_by_a_flush_sees_one_state(api):
+    await api.define("cup", rule="sum")
+    readers, disk = api.services.readers, HungDisk()
+    keys = [(api.services.window("cup", None).space, name) for name in (b"ann", b"bob")]
+
+    async def add_to_both():
+        entries = [{"member": name, "add": 1} for name in ("ann", "bob")]
+        assert (
+            await api.call("POST", "/v1/boards/cup/entries", {"entries": entries})
+        ).status == 200
+        await readers.flush()
+
+    def scores(snapshot):
+        first = snapshot.totals_of(keys[:1])
+        disk.wait()
+        return [total.score for total in (first | snapshot.totals_of(keys[1:])).values()]
+
+    await add_to_both()
+    reading = asyncio.create_task(readers.read_briefly(scores))
+    try:
+        await disk.has_blocked(1)
+        await add_to_both()
+    finally:
+        disk.released.set()
+    first, second = await reading
+    assert first == second
+
+
+async def test_many_moderately_slow_reads_do_not_add_up_in_one_turn(api, monkeypatch):
+    monkeypatch.setattr(brief_reader, "WAIT_S", 60.0)
+    monkeypatch.setattr(brief_reader, "PAUSE_S", 0.0)
+
+    def read(_):
+        time.sleep(brief_reader.TURN_S / 4)
+        return threading.current_thread().name
+
+    async def blocking_reads():
+        reads = [api.services.readers.read_briefly(read) for _ in range(30)]
+        return (await asyncio.gather(*reads)).count("tallyring-brief")
+
+    for _ in range(2):
+        assert 1 <= await blocking_reads() <= 4
