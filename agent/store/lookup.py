@@ -30,7 +30,7 @@ TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
 
 # How many keys one statement looks up: few statements, all cached. What is left over at the end
 # goes in one, too, filled up with keys that do not exist: a statement costs a thread its turn.
-_BLOCKS = (1, 4, 16, 32, 64, 128, 256)
+_BLOCKS = (1, 4, 5, 8, 16, 32, 64, 128, 256)  # 5: a member with two neighbors on each side
 # `BLOB + data` is a bytearray, which sqlite3 binds at once. For bytes it first searches for an
 # adapter, which costs about a microsecond per value.
 BLOB = bytearray()
@@ -80,6 +80,14 @@ _WITH_TOTAL = (
 _ITS_TOTAL = f"iif(o.space IS NULL, NULL, json_array({_total('o')}))"
 COUNTERS = _lookup(f"{_CELL}, {_ITS_TOTAL}", "cells", _WITH_TOTAL, "s", "m")
 """The counter slots of members, each with the member's row in `totals`, if it has one."""
+SCORES = _lookup(
+    f"unicode(t.slot), {_numbers('t', 'major', 'minor')}, {_ITS_TOTAL}",
+    "cells",
+    _WITH_TOTAL,
+    "s",
+    "m",
+)
+"""The same with only what a total needs: the slot's kind, major and minor."""
 OWN_COUNTERS = _lookup(
     f"{_VALUE}, {_numbers('t', 'print')}, {_ITS_TOTAL}",
     "cells",
@@ -139,7 +147,7 @@ def look_up(
 def look_up_members(
     runs: Runs, statements: dict[int, str], members: Iterable[MemberKey]
 ) -> list[tuple[MemberKey, list[Any]]]:
-    """(member, row) for each row that TOTALS or COUNTERS find."""
+    """(member, row) for each row that TOTALS or SCORES find."""
     stored = [member for member in members if runs[member[0]]]
     keys = [(runs[space][0], BLOB + name) for space, name in stored]
     return [(stored[at], row) for at, row in look_up(runs.db, statements, keys)]
