@@ -37,7 +37,7 @@ from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
 from agent.store.key_index import KeyIndex
 from agent.store.lookup import (
     CELLS,
-    COUNTERS,
+    SCORES,
     TOTALS,
     above,
     checked,
@@ -428,16 +428,16 @@ class SqliteSnapshot(Tables):
             elif total := version.total:
                 totals[key] = total
         found: dict[MemberKey, Total | None] = {}
-        for key, columns in look_up_members(self._runs, COUNTERS, keys):
-            if columns[8] is None:  # then the slot is all that counts
-                value = (columns[2], columns[3], b"")
-                kind = int(columns[1][:2], 16)
+        for key, (_, kind, major, minor, kept) in look_up_members(self._runs, SCORES, keys):
+            if kept is None:  # then the slot is all that counts
+                value = (major, minor, b"")
                 found[key] = contribution(kind, value) if is_value(value) else None
             else:
-                found[key] = intact_total(columns[8])
-        others = [key for key in keys if key not in found]
-        for key, columns in look_up_members(self._runs, TOTALS, others):
-            found[key] = intact_total(columns[1:])
+                found[key] = intact_total(kept)
+        if len(found) < len(keys):
+            others = [key for key in keys if key not in found]
+            for key, columns in look_up_members(self._runs, TOTALS, others):
+                found[key] = intact_total(columns[1:])
         return totals | {key: total for key, total in found.items() if total is not None}
 
     def total_checked(self, member: MemberKey) -> Total | None:
