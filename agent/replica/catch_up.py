@@ -45,13 +45,12 @@ class Transfer:
     left: unread entries; None before the first chunk.
     done: entries read since the reader was last at the head.
     waits_for: the peer whose backlog is read first; empty if none.
-    is_urgent: the backlog has stopped shrinking, so the rest of it is merged at full speed.
     """
 
     left: int | None = None
     done: int = 0
     waits_for: str = ""
-    is_urgent: bool = False
+    _has_grown: bool = False
     _head_s: float = -inf
     _began_s: float = inf  # of this backlog
     _reading_s: float = inf  # since when it is read without a pause
@@ -80,7 +79,7 @@ class Transfer:
         self._reading_s = min(self._reading_s, now_s)
         if left < self._least_left:
             self._least_left, self._shrank_s = left, now_s
-        self.is_urgent |= now_s - self._shrank_s > GROWING_S
+        self._has_grown |= now_s - self._shrank_s > GROWING_S
 
     def interrupt(self) -> None:
         """Note a failed exchange: other peers need not wait for this one any longer."""
@@ -89,7 +88,7 @@ class Transfer:
 
     def _pause(self) -> None:
         self._samples.clear()
-        self.is_urgent = False
+        self._has_grown = False
         self.waits_for, self._reading_s, self._shrank_s, self._least_left = "", inf, -inf, inf
 
     def rows_per_s(self, now_s: float) -> float:
@@ -123,6 +122,10 @@ class Transfer:
         left, other_left = self.left or 0, other.left or inf
         is_first = self._reading_s < other._reading_s and other_left >= SHORTER * left
         return now_s - self._shrank_s < STALL_S and (is_first or left < SHORTER * other_left)
+
+    def can_wait(self, now_s: float) -> bool:
+        """Whether merging may yield to requests: after an outage, while the backlog shrinks."""
+        return self._was_interrupted(now_s) and not self._has_grown
 
     def _was_interrupted(self, now_s: float) -> bool:
         return min(now_s, self._began_s) - self._head_s > LIVE_S

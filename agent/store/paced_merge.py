@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 from agent.replica.operation import Merged
@@ -10,21 +11,29 @@ from agent.store.commit_queue import CommitQueue
 from agent.store.pace import Pace, is_busy
 
 SLICE_ROWS = 64
+# How long one chunk is sliced before the rest of it is committed whole. Live replication must keep
+# up with the peers' writes, however slow a commit is.
+SLICING_S, BACKLOG_SLICING_S = 0.1, 1.0
 REST_TIMES_MAX = 1.5  # less than a scan's, because ranks are stale until a backlog is merged
 
 
-async def commit_merge(queue: CommitQueue, merge: Merge, *, paced: bool = True) -> bool:
+async def commit_merge(queue: CommitQueue, merge: Merge, *, can_wait: bool = False) -> bool:
     """Commit a chunk; returns whether it was joined rather than ignored.
 
     Only the last slice moves the cursor or claims the peer's vector. After a crash the whole chunk
     is therefore read again, and joining its first rows twice changes nothing.
 
+    Args:
+        can_wait: the chunk is part of a shrinking backlog, so it is sliced for longer.
+
     Raises:
         Refused, Indefinite: as `CommitQueue.submit`.
     """
     chunk, pace = merge.chunk, Pace(times_max=REST_TIMES_MAX)
-    rows = chunk.rows
-    while paced and len(rows) > SLICE_ROWS and is_busy() and not _was_read(queue, merge):
+    rows, end_s = chunk.rows, time.monotonic() + (BACKLOG_SLICING_S if can_wait else SLICING_S)
+    while len(rows) > SLICE_ROWS and is_busy() and time.monotonic() < end_s:
+        if _was_read(queue, merge):
+            break
         first = replace(chunk, to=chunk.start, head=False, rows=rows[:SLICE_ROWS], times=None)
         if not await _joined(queue, replace(merge, chunk=first)):
             return False

@@ -26,9 +26,18 @@ def test_request_rate_follows_the_last_sample():
     assert rate.per_s(now_s + 1) == 0
 
 
-def test_a_backlog_that_stops_shrinking_is_urgent_until_its_head():
-    transfer, urgent = Transfer(), []
-    for now_s, left in ((0, 900), (4, 800), (6, 850), (8, 810), (9, 100), (10, 0)):
+def waits(transfer, *backlog):
+    outcomes = []
+    for now_s, left in backlog:
         transfer.advance(Chunk(1, 0, now_s, not left, (), newest=now_s + left), now_s)
-        urgent.append(transfer.is_urgent)
-    assert urgent == [False, False, False, True, True, False]
+        outcomes.append(transfer.can_wait(now_s))
+    return outcomes
+
+
+def test_the_backlog_of_an_outage_can_wait_until_it_stops_shrinking():
+    backlog = (0, 900), (4, 800), (6, 850), (8, 810), (9, 100)
+    assert waits(Transfer(), *backlog) == [True, True, True, False, False]
+
+
+def test_live_replication_cannot_wait():
+    assert not any(waits(Transfer(), (0, 0), (1, 900), (3, 800), (5, 700), (7, 600)))

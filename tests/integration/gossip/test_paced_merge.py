@@ -1,5 +1,7 @@
 """A busy agent commits a chunk in slices, with the same result as in one commit."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from agent.crdt.cell import Row
@@ -20,6 +22,7 @@ MERGE = Merge("b", Chunk(LOG, 0, 5, True, ROWS), {INC: 5})
 def busy(monkeypatch):
     monkeypatch.setattr(pace.requests, "per_s", lambda _now_s: 1_000)
     monkeypatch.setattr(paced_merge, "SLICE_ROWS", 2)
+    monkeypatch.setattr(paced_merge, "time", SimpleNamespace(monotonic=lambda: 0.0))
 
 
 def record_merges(monkeypatch, queue, fail_at=None):
@@ -58,11 +61,13 @@ async def test_a_chunk_behind_a_gap_is_ignored_at_its_first_slice(tmp_path, monk
         assert (agent.queue.cells, sizes) == (cells, [2])
 
 
-async def test_an_urgent_chunk_is_one_commit(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("can_wait", "expected"), [(False, [2, 3]), (True, [2, 2, 1])])
+async def test_slow_commits_end_the_slicing_early(tmp_path, monkeypatch, can_wait, expected):
     async with running(tmp_path, "a", calls=False) as agent:
         sizes = record_merges(monkeypatch, agent.queue)
-        assert await commit_merge(agent.queue, MERGE, paced=False)
-        assert sizes == [5]
+        monkeypatch.setattr(paced_merge.time, "monotonic", lambda: 0.2 * len(sizes))
+        assert await commit_merge(agent.queue, MERGE, can_wait=can_wait)
+        assert sizes == expected
 
 
 async def test_a_busy_agent_converges_with_its_peer(tmp_path):
