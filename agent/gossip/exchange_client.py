@@ -122,7 +122,8 @@ class ExchangeClient:
     ) -> None:
         """Commit chunks in order, one at a time, so that local writes get their turns between."""
         for merge in merges:
-            if not await commit_merge(self._peers.queue, merge, paced=not link.receiving.is_urgent):
+            can_wait = link.receiving.can_wait(asyncio.get_running_loop().time())
+            if not await commit_merge(self._peers.queue, merge, can_wait=can_wait):
                 return
             link.receiving.advance(merge.chunk, asyncio.get_running_loop().time(), waits_for)
             if merge.chunk.head and merge.vv is not None:
