@@ -16,8 +16,8 @@ GROUPINGS = (Grouping("country"), Grouping("league", DIVISION_SIZE))
 
 
 def has_groups(seed: int) -> bool:
-    """Half of all seeds do, in blocks, so that they cover every theme."""
-    return seed % 1_000 >= 500
+    """Blocks of consecutive seeds do, so that they cover every theme."""
+    return 500 <= seed % 1_000 < 800
 
 
 def with_groups(seed: int, events: Sequence[Event]) -> list[Event]:

@@ -11,6 +11,8 @@ from agent.boards.catalog import Board
 from agent.boards.conflicting_definitions import Overruled
 from agent.boards.rules.base import ScoringRule
 from agent.boards.windows.series import Series, Window
+from agent.crdt.group import DIVISIONS_MEMBER
+from agent.crdt.slot import Kind
 from agent.entry import Score, name_bytes
 from agent.errors import NotFound
 from agent.limits import PAGE_DEFAULT
@@ -193,8 +195,17 @@ def _members(snapshot: SqliteSnapshot, overruled: Overruled) -> int:
     ]
     newest = (snapshot.spaces_of(prefix)[-OVERRULED_WINDOWS_MAX:] for prefix in prefixes)
     counts = (
-        snapshot.count_members(space, OVERRULED_MEMBERS_MAX)
+        min(
+            snapshot.count_members(space, OVERRULED_MEMBERS_MAX + 1)
+            - _has_divisions(snapshot, space),
+            OVERRULED_MEMBERS_MAX,
+        )
         for spaces in newest
         for space in spaces
     )
     return max(counts, default=0)
+
+
+def _has_divisions(snapshot: SqliteSnapshot, space: bytes) -> bool:
+    """Whether a space has the pseudo-member of open divisions, which is not a member."""
+    return bool(snapshot.slots_from(space, DIVISIONS_MEMBER, bytes([Kind.DIVISION]), b"", 1))

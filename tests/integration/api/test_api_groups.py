@@ -4,6 +4,9 @@ from urllib.parse import quote
 
 import pytest
 
+from agent.boards.conflicting_definitions import Overruled
+from agent.projection.expected import count_ranked
+from agent.service.boards import overruled
 from agent.store.manual_clock import ManualClock
 from tests.integration.api.test_api_auth import token
 from tests.integration.api.test_api_live import EVENING, Listener, listening
@@ -118,6 +121,13 @@ async def test_a_signed_url_is_bound_to_its_group(tmp_path):
         ):
             async with api.session.get(api.url + path) as response:
                 assert response.status == status
+
+
+async def test_open_divisions_are_not_counted_as_members(api):
+    placed = api.services.window("cup", None)
+    lost = Overruled("cup", "us", 0, 1, placed.definition, 0)
+    assert await api.readers.read(lambda snapshot: count_ranked(snapshot, placed)) == 4
+    assert await api.readers.read(lambda snapshot: overruled._members(snapshot, lost)) == 4
 
 
 async def test_imports_carry_groups(api):
