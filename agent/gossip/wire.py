@@ -37,6 +37,7 @@ import msgspec
 
 from agent.crdt.cell import Row
 from agent.crdt.member_status import Status
+from agent.crdt.space import PROFILES_SPACE
 from agent.gossip.frame import (
     Call,
     Frame,
@@ -54,10 +55,11 @@ from agent.gossip.frame import (
 )
 from agent.gossip.zone_check import PERIOD_MAX, ZoneReport
 from agent.limits import (
+    BODY_BYTES_MAX,
     INT64_MAX,
     INT64_MIN,
     MEMBER_BYTES_MAX,
-    RECEIVED_BODY_BYTES_MAX,
+    PROFILE_BYTES_MAX,
     SLOT_BYTES_MAX,
     SPACE_BYTES_MAX,
 )
@@ -323,7 +325,10 @@ def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
         refuse("malformed", "row: a field has the wrong type")
     if not (0 <= space < len(spaces) and 0 <= inc < len(incs)):
         refuse("malformed", "row: an index points outside its table")
-    if len(member) > MEMBER_BYTES_MAX or len(body) > RECEIVED_BODY_BYTES_MAX:
+    if len(member) > MEMBER_BYTES_MAX or (
+        len(body) > BODY_BYTES_MAX
+        and (spaces[space] != PROFILES_SPACE or len(body) > PROFILE_BYTES_MAX)
+    ):
         refuse("too_large", f"row: member of {len(member)} or body of {len(body)} bytes")
     if not 0 < len(slot) <= SLOT_BYTES_MAX:
         refuse("malformed", f"row: slot is {len(slot)} bytes; expected 1 to {SLOT_BYTES_MAX}")
