@@ -8,7 +8,7 @@ from agent.boards.definition import Definition
 from agent.crdt import profile
 from agent.crdt.space import PROFILES_SPACE
 from agent.errors import TooLarge
-from agent.limits import RECEIVED_BODY_BYTES_MAX
+from agent.limits import PROFILE_BYTES_MAX
 from agent.replica.features import FEATURES, PROFILES
 from agent.replica.moderation import Erase
 from agent.replica.profiles import ProfileChange, SetProfiles
@@ -50,7 +50,7 @@ def test_unreadable_body_is_no_profile(body):
 
 
 def test_largest_profile_fits_a_peer_message():
-    assert len(profile.pack("n" * 256, "d" * 1021)) <= RECEIVED_BODY_BYTES_MAX
+    assert len(profile.pack("n" * 256, "d" * 1021)) <= PROFILE_BYTES_MAX
     with pytest.raises(TooLarge, match=r"data: .* 1024"):
         profile.pack("n", "d" * 1022)
 
