@@ -96,9 +96,9 @@ class Final(FinalVersion):
 
     def checked(self, page: FinalPage) -> FinalPage:
         """Return a page if it belongs to these standings, or raise FinalChanged."""
-        if page.hash == self.hash:
+        if page.hash == self.hash and (self.conflict or not page.conflict):
             return page
-        detail = f"{self.window} of board {self.board!r} has another hash than the feed listed"
+        detail = f"{self.window} of board {self.board!r} has changed since the feed listed it"
         raise refusal({"code": "final_changed", "detail": detail, "definite": True}, 412)
 
 

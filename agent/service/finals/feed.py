@@ -7,7 +7,7 @@ costs nothing unless it is read.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -86,6 +86,13 @@ class _Version(NamedTuple):
     version: int
 
 
+class _Window(NamedTuple):
+    """A window's whole versions, by number."""
+
+    space: bytes
+    versions: dict[int, FeedFinal]
+
+
 class _Certified(NamedTuple):
     """The versions that a shard has a certificate for, each with the time of its first one."""
 
@@ -147,11 +154,20 @@ async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
         lambda snapshot: read_feed(snapshot.connection, cursor, board, request.limit)
     )
     listed = [msgspec.msgpack.decode(body, type=FeedFinal) for body in bodies]
-    # The stored description remains if a shard has since been restored to an earlier state.
     now = await _describe(
         services, (FinalName(each.board, each.generation, each.window) for each in listed)
     )
-    return FinalsAnswer([now.get(each.id, each) for each in listed], cursor.text(board))
+    return FinalsAnswer([_refreshed(each, now) for each in listed], cursor.text(board))
+
+
+def _refreshed(listed: FeedFinal, now: Mapping[FinalName, _Window]) -> FeedFinal:
+    """The present state of a listed item, or the stored one if a shard was restored since."""
+    window = now.get(FinalName(listed.board, listed.generation, listed.window))
+    if window is None:
+        return listed
+    if feed_id(window.space, listed.version).hex() != listed.id:  # the window was defined again
+        return msgspec.structs.replace(listed, current=False)
+    return window.versions.get(listed.version, listed)
 
 
 async def _find_unlisted(services: Services, progress: _Progress) -> None:
@@ -183,9 +199,10 @@ async def _append_whole(services: Services, unlisted: dict[_Version, int]) -> No
     for start in range(0, len(versions), WINDOWS_AT_ONCE):
         batch = {feed_id(*each).hex(): each for each in versions[start : start + WINDOWS_AT_ONCE]}
         spaces = filter(None, (decode_space(version.space) for version in batch.values()))
-        whole = await _describe(
+        windows = await _describe(
             services, (FinalName(space.board, space.generation, space.window) for space in spaces)
         )
+        whole = {each.id: each for window in windows.values() for each in window.versions.values()}
         entries = [
             FeedEntry(bytes.fromhex(id_), whole[id_].board, msgspec.msgpack.encode(whole[id_]))
             for id_ in batch
@@ -203,23 +220,26 @@ async def _append_whole(services: Services, unlisted: dict[_Version, int]) -> No
             )
 
 
-async def _describe(services: Services, names: Iterable[FinalName]) -> dict[str, FeedFinal]:
-    """The whole versions of some windows, by ID."""
+async def _describe(services: Services, names: Iterable[FinalName]) -> dict[FinalName, _Window]:
+    """Those of some windows that have a whole version."""
     unique = list(dict.fromkeys(names))
     windows = await finals_of_shards(services, unique) if unique else []
     return {
-        final.id: final
+        name: _Window(_space_of(shards), versions)
         for name, shards in zip(unique, windows, strict=True)
-        for final in _versions_of(name, shards)
+        if (versions := {each.version: each for each in _versions_of(name, shards)})
     }
+
+
+def _space_of(shards: Sequence[ShardFinal]) -> bytes:
+    return next(shard.space for shard in shards if shard.certificates)
 
 
 def _versions_of(name: FinalName, shards: Sequence[ShardFinal]) -> Iterable[FeedFinal]:
     wholes = whole_versions(shards)
     for version, whole in wholes.items():
-        space = next(shard.space for shard in shards if shard.certificates)
         yield FeedFinal(
-            id=feed_id(space, version).hex(),
+            id=feed_id(_space_of(shards), version).hex(),
             board=name.board,
             generation=name.generation,
             window=name.window,

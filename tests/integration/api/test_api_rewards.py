@@ -218,3 +218,21 @@ async def test_commands_show_members_groups_and_the_feed(api):
     feed = await cli.answers("finals")
     assert feed["finals"][0]["id"] in await cli.says("finals")
     assert "no new" in await cli.says("finals", "--cursor", feed["next"])
+
+
+async def test_feed_item_of_a_window_that_was_defined_again_is_not_current(api):
+    async def play(start, end):
+        season = {"name": "season:cup", "start": start, "end": end, "grace": "0s"}
+        await api.define("b", rule="sum", windows=[{"name": "all"}, season])
+        await set_clock(api, start)
+        await add(api, ann=1)
+        await set_clock(api, end)
+
+    async def listed():
+        return [each["current"] for each in (await api.get("/v1/finals")).body["finals"]]
+
+    await play("2026-11-30T13:00:00Z", "2026-11-30T14:00:00Z")
+    await eventually(listed, equals=[True])
+    await api.define("b", rule="sum", windows=[{"name": "all"}])
+    await play("2026-11-30T15:00:00Z", "2026-11-30T16:00:00Z")
+    await eventually(listed, equals=[False, True])

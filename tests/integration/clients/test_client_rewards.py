@@ -55,6 +55,8 @@ async def test_python_client(api):
         assert not (await game.finals(feed.next, board="b")).finals
         with pytest.raises(FinalChanged):
             await anext(game.final_pages(replace(final, hash="0")))
+        with pytest.raises(FinalChanged):  # the feed could not see the conflict yet
+            final.checked(replace(await game.final_top("b", DAY), conflict=True))
 
 
 @pytest.mark.skipif(NODE is None, reason="node is not installed")
