@@ -58,7 +58,7 @@ async def make_live_url(call: Call) -> LiveUrlAnswer:
     given = {name: call.query[name] for name in ("limit", "window", "group")}
     query = {name: value for name, value in given.items() if value is not None}
     query |= {"profiles": "true"} if call.query["profiles"] else {}
-    proof = _proof(secret, call.caller, board, window, end_s, given["group"])
+    proof = _proof(secret, call.caller, board, window, end_s, query)
     query["token"] = f"{end_s}.{proof}"
     url = f"/v1/boards/{board}/live?{urlencode(query)}"
     return LiveUrlAnswer(url, rfc3339(end_s * 1000))
@@ -89,20 +89,28 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
     for token in services.tokens.tokens():
         if "read" in token.scopes and token.allows(board):
             for secret in services.peers.secrets.current():
-                right = _proof(secret, token, board, window, int(end), values.get("group"))
+                right = _proof(secret, token, board, window, int(end), values)
                 if hmac.compare_digest(right.encode(), proof.encode()):  # texts must be ASCII
                     return token
     raise Unauthorized(
-        "token: not valid for this board, window and group, or created with a revoked token",
+        "token: not valid for this board, window and options, or created with a revoked token",
         hint=hint,
     )
 
 
 def _proof(
-    secret: bytes, maker: Token, board: str, window: str | None, end_s: int, group: str | None
+    secret: bytes,
+    maker: Token,
+    board: str,
+    window: str | None,
+    end_s: int,
+    query: Mapping[str, object],
 ) -> str:
     key = hmac.digest(secret, _INFO, "sha256")
-    text = msgspec.json.encode([maker.sha256, board, window, end_s, *([group] if group else [])])
+    # Options are appended only if set, so that the URLs of older agents stay valid.
+    options = [query["group"]] if query.get("group") else []
+    options += [{"profiles": True}] if query.get("profiles") == "true" else []
+    text = msgspec.json.encode([maker.sha256, board, window, end_s, *options])
     return urlsafe_b64encode(hmac.digest(key, text, "sha256")[:PROOF_BYTES]).decode()
 
 
