@@ -5,6 +5,9 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
+from tests.integration.api.test_api_auth import TOKENS, call
+from tests.integration.fixtures.api_rig import running_api
+
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
@@ -152,7 +155,7 @@ async def test_rename_changes_only_the_etag_and_stream_of_pages_with_profiles(ap
     url = api.url + (await api.call("POST", "/v1/boards/live/live?profiles=true")).body["url"]
     async with (
         api.session.get(url) as named,
-        api.session.get(url.replace("&profiles=true", "")) as plain,
+        api.session.get(f"{api.url}/v1/boards/live/live") as plain,
     ):
         assert (await next_row(named))["profile"]["name"] == "Lee"
         assert "profile" not in await next_row(plain)
@@ -171,3 +174,15 @@ async def test_reads_within_a_group_add_profiles(api):
     for rows in (page["entries"], [rank, *rank["neighbors"]]):
         profiles = {row["member"]: row["profile"] for row in rows}
         assert profiles == {"gus": {"name": "Gus", "data": None}, "gia": None}
+
+
+async def test_signed_stream_url_cannot_be_extended_with_profiles(tmp_path):
+    (tmp_path / "tokens.toml").write_text(TOKENS)
+    async with running_api(tmp_path, tokens_file=str(tmp_path / "tokens.toml")) as guarded:
+        await call(guarded, "boss", "PUT", "/v1/boards/b", {"rule": "sum"})
+        statuses = []
+        for signed, added in (("?profiles=true", ""), ("", ""), ("", "&profiles=true")):
+            created = await call(guarded, "reader", "POST", f"/v1/boards/b/live{signed}")
+            async with guarded.session.get(guarded.url + created.body["url"] + added) as response:
+                statuses.append(response.status)
+        assert statuses == [200, 200, 401]

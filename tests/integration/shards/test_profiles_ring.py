@@ -28,8 +28,10 @@ HOSTILE = ["=1+1", "\x1b[2Jgone", 'a,"b"\nc', " pad"]
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def regions():
-    async with running_finals(("a", "b"), 2) as running:
-        yield running
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TALLYRING_PROJECTION_PATROL_S", "3600")  # or it repairs before the audit
+        async with running_finals(("a", "b"), 2) as running:
+            yield running
 
 
 def both_shards(prefix, count=1):
