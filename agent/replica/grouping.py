@@ -14,6 +14,7 @@ from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping, find_grouping, value_bytes
 from agent.boards.rules.base import Cells, Effect, Group, ReadSet, Writer, count_each
 from agent.crdt import group as groups
+from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
 from agent.entry import Entry, given_time, load_time_ms
 from agent.errors import Malformed, Refused, drop_frames
@@ -77,6 +78,12 @@ class GroupWriter:
         self.values[key] = value
         return value[2] != (b"" if current is None else current[2])
 
+    def has_group_since(self, space: bytes, member: bytes, named: Named, at_ms: int) -> bool:
+        """Whether an entry of this time, or a later one, has decided the member's group."""
+        key = (space, member, named.slot)
+        current = self.values.get(key) or self._cells.value(key)
+        return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
+
     def _take_seat(self, space: bytes, grouping: Grouping, tier: bytes) -> bytes:
         """Take the next seat of a tier; returns its division."""
         assert grouping.size is not None
@@ -118,12 +125,20 @@ def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc:
     effect = _count_valid(board, batch, invalid, cells, writer, hlc)
     refused = {index for index, _ in effect.refused}
     routing, now_ms = writer.routing(board), writer.now_ms
+    duplicates = {
+        batch.indexes[at] for at, note in effect.notes.items() if note.counted_ms is not None
+    }
     for index, entry, its_groups in zip(batch.indexes, batch.entries, named, strict=True):
         if its_groups and index not in refused:
             at_ms = None if given_time(entry) is None else load_time_ms(entry, now_ms)
-            member = entry.member.encode()
-            for route in routing.at(now_ms if at_ms is None else at_ms).open:
+            member, time_ms = entry.member.encode(), now_ms if at_ms is None else at_ms
+            for route in routing.at(time_ms).open:
                 for each in its_groups:
+                    # A duplicate only adds a group that its original lacks here.
+                    if index in duplicates and assigner.has_group_since(
+                        route.space, member, each, time_ms
+                    ):
+                        continue
                     assigner.assign(route.space, member, each, at_ms)
     effect.values.update(assigner.values)
     return effect

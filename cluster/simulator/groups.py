@@ -38,6 +38,7 @@ class Groups:
         """Record a batch's stored entries; returns what is wrong with the cells that it left."""
         groups: dict[Key, _Claim] = {}
         tiers: dict[Key, bytes] = {}
+        tied: set[Key] = set()  # a keyed entry wins a tie only if it is no duplicate
         for figure, windows in entries:
             named, member = dict(figure.groups), figure.member.encode()
             for space in windows.open.values():
@@ -46,6 +47,8 @@ class Groups:
                     held = groups.get(key) or _claim_in(before.get(key))
                     claim = _claim_of(batch, figure, named["country"], held)
                     self._claims[key].append(claim)
+                    if figure.key and held and held < claim and held[:2] == claim[:2]:
+                        tied.add(key)
                     groups[key] = max(claim, held or claim)
                 key = (space, member, SEAT)
                 if (tier := named.get("league")) and key not in before and key not in tiers:
@@ -56,7 +59,7 @@ class Groups:
         return [
             f"{show(key)} is {cells.get(key)} after an entry, not {group!r}"
             for key, group in expected.items()
-            if _named_in(key, cells) != group
+            if key not in tied and _named_in(key, cells) != group
         ]
 
     def problems(self, agent: str, cells: Mapping[Key, Value]) -> list[str]:

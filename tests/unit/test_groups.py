@@ -126,6 +126,16 @@ def test_the_latest_entry_decides_each_window():
     assert (groups_of(agent), groups_of(agent, window=TODAY)) == ({}, {"country": "AT"})
 
 
+@pytest.mark.parametrize("options", [{}, {"results": "keep", "windows": WINDOWS[1:]}])
+def test_a_duplicate_adds_a_missing_group_but_changes_none(options):
+    (agent,) = three(msgspec.structs.replace(GROUPED, **options), names="a")
+    for country, expected in ((None, None), ("FR", "FR"), ("ZZ", "FR"), ("AA", "FR")):
+        groups = country and {"country": country}
+        agent.write("b", Entry("m", add=1, at=NOW_MS, key="k", groups=groups))
+        assert groups_of(agent, window=TODAY).get("country") == expected
+    assert agent.score("b", TODAY) == 1
+
+
 def test_a_delayed_entry_does_not_override_a_repeated_group():
     (agent,) = three(GROUPED, names="a")
     for ago_ms, country in ((30, "DE"), (10, "DE"), (20, "FR")):
