@@ -1,0 +1,154 @@
+"""The guide "Build a leaderboard screen" runs as written."""
+
+import asyncio
+import json
+import shlex
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+from tallyring import AsyncClient
+
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
+from tests.unit.documents import differences, fences, page
+from tests.waiting import eventually
+
+BLOCKS = fences(page("docs/guides/leaderboard-screen.md"))
+WEEK = "week:2026-W48"
+ENTRIES = "/v1/boards/xp/entries"
+COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
+LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
+PAID = [("ann", 0, 100), ("bob", 0, 20), ("cy", 0, 20)]
+TIERS = {"ann": "gold", "bob": "gold", "cy": "silver", "dee": "bronze", "eli": "bronze"}
+
+
+def block(info):
+    (body,) = (each.body for each in BLOCKS if each.info == info)
+    return body
+
+
+def requests():
+    for each in BLOCKS:
+        if each.info == "http":
+            line, _, body = each.body.partition("\n")
+            method, target = line.split()
+            path, _, query = target.partition("?")
+            yield method, path, json.loads(body), dict([query.split("=")] if query else [])
+
+
+def entry(member, amount, **groups):
+    return {"member": member, "add": amount, "groups": {"country": COUNTRIES[member], **groups}}
+
+
+class Job:
+    """The guide's payout job, with a new process for each run."""
+
+    def __init__(self, folder, ring):
+        self._folder = folder
+        (folder / "payout.py").write_text(block("python"))
+        urls = {"http://127.0.0.1:7401": ring["eu"].url, "http://127.0.0.1:7402": ring["us"].url}
+        self._arguments = [urls.get(word, word) for word in shlex.split(block("sh"))[1:]]
+
+    async def run(self, error=None):
+        command = [sys.executable, *self._arguments]
+        done = await asyncio.to_thread(
+            subprocess.run, command, cwd=self._folder, capture_output=True, text=True
+        )
+        assert error in done.stderr if error else done.returncode == 0, done.stderr
+        return done.stdout
+
+    async def crash(self, when):
+        """Run until the job's first write that matches a trigger's condition."""
+        self.sql(f"CREATE TRIGGER crash BEFORE {when} BEGIN SELECT RAISE(FAIL, 'power cut'); END")
+        output = await self.run(error="IntegrityError: power cut")
+        self.sql("DROP TRIGGER crash")
+        return output
+
+    def sql(self, statement, *values):
+        with closing(sqlite3.connect(self._folder / "game.db", isolation_level=None)) as db:
+            return db.execute(statement, values).fetchall()
+
+    def payments(self):
+        return self.sql("SELECT member, version, coins FROM payments ORDER BY version, member")
+
+    def tiers(self):
+        return {name: tier for name in COUNTRIES for (tier,) in self.sql(block("sql"), name)}
+
+
+async def listed(region, version):
+    """Wait until a region's feed lists a version."""
+
+    async def versions():
+        return [final.version for final in await region.finals(board="xp") if final.current]
+
+    await eventually(versions, equals=[version], poll_s=0.1)
+
+
+async def set_clocks(regions, now):
+    for region in regions:
+        await region.request("POST", "/v1/clock", {"now": now})
+
+
+async def test_the_screen_and_the_payout_job(tmp_path):
+    define, profile, result, screen = requests()
+    async with (
+        LocalRing(("eu", "us"), settings={"agent": {"clock": "manual"}}) as ring,
+        AsyncClient(ring["eu"].url, timeout_s=60) as eu,
+        AsyncClient(ring["us"].url, timeout_s=60) as us,
+    ):
+        await set_clocks((eu, us), "2026-11-25T12:00:00Z")
+        await settled(ring)
+        await eu.request(*define)
+        await eu.request(*profile)
+        for member, name in (("bob", "Bob Diaz"), ("cy", "Cy Weber")):
+            await eu.request("PUT", f"/v1/profiles/{member}", {"name": name})
+        entries = [entry(name, score, league="silver") for name, score in LAST_WEEK.items()]
+        await eu.request("POST", ENTRIES, {"entries": entries})
+        job = Job(tmp_path, ring)
+        assert await job.run() == ""
+        await settled(ring)
+
+        async def screen_errors():
+            return [read.get("code") for read in (await us.request(*screen))["reads"]]
+
+        await eventually(screen_errors, equals=[None] * 5 + ["not_certified"], poll_s=0.1)
+
+        # Ann plays before her new tier is known.
+        await set_clocks((eu, us), "2026-11-30T13:00:00Z")
+        await eu.request("POST", ENTRIES, entry("ann", 10))
+        await listed(eu, 0)
+        await listed(us, 0)
+
+        assert await job.crash("INSERT ON payments WHEN new.member = 'cy'") == ""
+        assert (job.payments(), job.tiers()) == ([], {})
+        assert await job.crash("INSERT ON progress") == block("text")
+        assert await job.run() == f"{WEEK} version 0: already applied\n"
+        assert (job.payments(), job.tiers()) == (PAID, TIERS)
+
+        await eu.request(*result)
+        for member, amount in (("bob", 50), ("cy", 20)):
+            await eu.request("POST", ENTRIES, entry(member, amount, league=TIERS[member]))
+
+        async def screen_differences():
+            return differences(json.loads(block("json")), await us.request(*screen))
+
+        await eventually(screen_differences, equals=[], poll_s=0.1)
+
+        # The winner is disqualified, and the job's region fails before it has seen the revision.
+        await eu.request("PUT", "/v1/bans/ann", {"reason": "bot"})
+        await settled(ring)
+        await eu.request("POST", f"/v1/boards/xp/windows/{WEEK}/certify", {"revise": True})
+        await listed(us, 1)
+        ring.kill("eu")
+        assert (await job.run()).endswith(f"{WEEK} version 1: applied\n")
+        paid = [*PAID, ("bob", 1, 80), ("dee", 1, 20)]
+        tiers = {"bob": "gold", "cy": "gold", "dee": "bronze", "eli": "bronze"}
+        assert (job.payments(), job.tiers()) == (paid, tiers)
+
+        job.sql("DELETE FROM progress")
+        assert await job.run() == (
+            f"{WEEK} version 0: superseded\n{WEEK} version 1: already applied\n"
+        )
+        assert (job.payments(), job.tiers()) == (paid, tiers)
