@@ -252,7 +252,7 @@ def test_answers_and_definitions_have_the_names_that_the_agents_give_them() -> N
         (answers.RankedEntry, RankedEntry, set()),
         (answers.Rank, MemberAnswer, {"includes_after"}),
         (answers.Page, PageAnswer, {"includes_after"}),
-        (answers.Among, AmongAnswer, {"offset", "next", "includes_after"}),
+        (answers.Among, AmongAnswer, {"offset", "next", "group", "includes_after"}),
     ):
         names = {field.name for field in fields(ours)}
         assert names - set(theirs.__struct_fields__) == own, ours
