@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

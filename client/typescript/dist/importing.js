@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */

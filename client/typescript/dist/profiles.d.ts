@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 /** Streams profiles to the batch route. */
 import type { components } from "../api.js";
 import { type Rows } from "./importing.js";

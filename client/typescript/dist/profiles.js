@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 import { Refused, passes } from "./errors.js";
 import { batches } from "./importing.js";
 const BATCH_PROFILES = 250; // stays below the limit on a request's `data`

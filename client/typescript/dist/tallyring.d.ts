@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";
@@ -449,8 +449,8 @@ export class Client {
         const { board, window, version, generation } = final;
         for (let offset = 0; offset < final.members; offset += limit) {
             const page = await this.finalTop(board, window, { version, generation, limit, offset });
-            if (page.certificate.hash !== final.hash) {
-                const detail = `${window} of board ${board} has another hash than the feed listed`;
+            if (page.certificate.hash !== final.hash || (page.conflict && !final.conflict)) {
+                const detail = `${window} of board ${board} has changed since the feed listed it`;
                 const problem = { code: "final_changed", detail, status: 412, definite: true };
                 throw refusedRead(problem);
             }

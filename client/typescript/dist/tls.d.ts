@@ -1,4 +1,4 @@
-// Made by `make typescript` from c3cea2aa1cbde140
+// Made by `make typescript` from b334fe3c0cfac796
 import type { Fetch } from "./http.js";
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
