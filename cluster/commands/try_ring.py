@@ -52,8 +52,8 @@ def _run(folder: Path | None, *, browser: bool) -> None:
     from cluster.processes import safe_imports
     from cluster.small_game import run
 
-    def show(ring: LocalRing) -> None:
-        click.echo(_first_steps(ring, folder))
+    def show(ring: LocalRing, finished: str) -> None:
+        click.echo(_first_steps(ring, folder, finished))
         if browser:
             _open(f"{next(iter(ring.agents.values())).url}/")
 
@@ -68,8 +68,8 @@ def _run(folder: Path | None, *, browser: bool) -> None:
         raise CommandError(str(error)) from None
 
 
-def _first_steps(ring: LocalRing, folder: Path | None) -> str:
-    """The addresses, and three lines to copy: a write, a read, and a write by the client."""
+def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
+    """The addresses, and commands to copy. `finished` is the ID of a window with rewards."""
     from cluster.small_game import PORTS
 
     eu, us = (agent.url for agent in ring.agents.values())
@@ -98,6 +98,13 @@ Write in one region, read in the other, write with the Python client:
   {python} -c 'from tallyring import Client; print(Client(
     ["{eu}"]).add("trophies", "ann", 30))'
 {install}
+See names, a country, Ada's division, and yesterday's certified rewards:
+
+  export TALLYRING_URL={us}
+  {tallyring} top trophies --profiles --group country:DE
+  {tallyring} rank trophies ada --window day --group league
+  {tallyring} final trophies {finished} --profiles
+
 To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}
 Ctrl-C stops both regions and {rest} their files."""
 
