@@ -18,16 +18,14 @@ import aiohttp
 
 from agent.errors import first_error
 from cluster.expected import BoardSpec
-from cluster.expected_windows import WindowSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
+from cluster.sample_league import TROPHY_BOARD, start_league, win
 from cluster.sample_profiles import add_profiles
 
 PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
 BOARDS = (
-    BoardSpec(
-        "trophies", "sum", windows=(WindowSpec("all"), WindowSpec("day", grace_days=1, keep_days=8))
-    ),
+    TROPHY_BOARD,
     BoardSpec("likes", "distinct", ties="member"),
 )
 PLAYERS = (
@@ -41,25 +39,23 @@ CLIPS = {  # the part of all players that likes each in the long run
     "first-win": 0.3,
     "tutorial": 0.1,
 }
-TROPHIES = (20, 40)  # for a match that was won
-EARLIER_TROPHIES = (200, 1_500)  # won yesterday, so that the all-time board has a past
 PAUSE_S = 0.25  # after each write
 ANSWER_S = 5.0
 AWAY_S = 20.0  # after which a region that has died is started again
 LOOK_S = 0.5
-DAY_MS = 86_400_000
-SETTINGS = {"ring": {"name": "try"}}
+# By default, a ring of two agents closes no window in its first ten minutes.
+SETTINGS: dict[str, dict[str, Any]] = {"ring": {"name": "try"}, "keeping": {"clock_settle_s": 1}}
 ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 async def run(
-    folder: Path | None, show: Callable[[LocalRing], None], tell: Callable[[str], None]
+    folder: Path | None, show: Callable[[LocalRing, str], None], tell: Callable[[str], None]
 ) -> None:
     """Run both regions and the game until Ctrl-C, SIGTERM, or the end of the terminal.
 
     Args:
         folder: where files are kept; None: they are temporary.
-        show: is called once the regions run.
+        show: is called once the regions run, with the ID of a finished window.
         tell: is given a sentence when a region dies, and when it is back.
 
     Raises:
@@ -74,13 +70,14 @@ async def run(
         async with ring, asyncio.TaskGroup() as parts:
             regions = list(ring.agents.values())
             await ring.define(BOARDS)
+            finished = await start_league(regions[0].url, PLAYERS)
             await _write_past(regions)
             await add_profiles(regions[0].url, PLAYERS)
             for agent in regions:  # each finds the ring by the other one, also with an empty disk
                 others = [other.advertise for other in regions if other is not agent]
                 agent.settings["ring"]["seeds"] = others
                 agent.write_config()
-            show(ring)
+            show(ring, finished)
             parts.create_task(_play(regions))
             for name in PORTS:
                 parts.create_task(_keep_up(ring, name, tell))
@@ -111,12 +108,9 @@ async def _keep_up(ring: LocalRing, name: str, tell: Callable[[str], None]) -> N
 
 
 async def _write_past(regions: Sequence[LocalAgent]) -> None:
-    """Give every player trophies of yesterday, and every clip its likes."""
-    at_ms = time.time_ns() // 1_000_000 - DAY_MS
-    won = [_match(player, EARLIER_TROPHIES, at_ms) for player in PLAYERS]
+    """Give every clip its likes."""
     liked = [_tap(clip, player) for clip in CLIPS for player in PLAYERS]
     async with aiohttp.ClientSession() as session:
-        await _write(session, regions, "trophies", won)
         await _write(session, regions, "likes", liked)
 
 
@@ -125,17 +119,12 @@ async def _play(regions: Sequence[LocalAgent]) -> None:
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ANSWER_S)) as session:
         while True:
             now_ms = time.time_ns() // 1_000_000
-            match = _match(random.choice(PLAYERS), TROPHIES, now_ms) | {"key": f"match-{now_ms}"}
+            match = win(PLAYERS, random.choice(PLAYERS), now_ms) | {"key": f"match-{now_ms}"}
             tap = _tap(random.choice(list(CLIPS)), random.choice(PLAYERS))
             for board, entry in (("trophies", match), ("likes", tap)):
                 nearest_first = random.sample(regions, len(regions))
                 await _write(session, nearest_first, board, [entry])
                 await asyncio.sleep(PAUSE_S)
-
-
-def _match(player: str, trophies: tuple[int, int], at_ms: int) -> dict[str, Any]:
-    """The entry of a player who has won."""
-    return {"member": player, "add": random.randint(*trophies), "at": at_ms}
 
 
 def _tap(clip: str, player: str) -> dict[str, Any]:

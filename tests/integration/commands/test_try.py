@@ -118,7 +118,7 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         text = terminal.until("Ctrl-C stops both regions and removes their files.")
         assert max(map(len, text.splitlines())) <= 80
         assert re.search(r"region us.*kill -9 \d+$", text, re.MULTILINE)
-        console, commands = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
+        console, commands, league = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
         shell(f"cat {shlex.quote(str(tmp_path / 'opened'))}", console.strip())
 
         write, read, client = commands.split("\n", 2)
@@ -129,6 +129,10 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         check_readme(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         top = read.replace("rank trophies ann", "top trophies --window day")
         shell(read.replace("rank trophies ann", "rank trophies ada --profiles"), "Ada Okafor")
+        export, country, division, rewards = league.splitlines()
+        assert "Finn Lindqvist" in shell(f"{export}; {country}", "Ada Okafor")
+        assert " of 6" in shell(f"{export}; {division}", "league:major/")
+        assert shell(f"{export}; {rewards}", "Ada Okafor").count("gold") == 3
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)
