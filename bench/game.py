@@ -212,7 +212,7 @@ class _Turns:
             ]
             for system, rate in zip(self.systems, highest, strict=True)
         ]
-        costs_us = [[each.cost.total_us for each in rounds] for rounds in near_limit]
+        costs_us = [[fmean(each.cost.total_us for each in rounds)] for rounds in near_limit]
         yield self._figure("CPU per result and its reads near the highest rate", "µs", costs_us)
         if self.systems[0].serial:
             for figure in _unit_costs(self.systems[0], near_limit[0]):
