@@ -43,7 +43,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     return click.option(flag, type=kind, default=default, show_default=True, help=text)
 
 
-@click.command(epilog="Example: tallyring size --players 25M --matches 10 --boards 3")
+@click.command(epilog="Example: tallyring size --players 5M --matches 10 --boards 3")
 @click.option(
     "--players", type=Number(), required=True, help="Daily active players, for example 800k or 25M."
 )
@@ -83,7 +83,10 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     try:
         found = size_of(Workload(**workload), costs)
     except ValueError as error:
-        raise CommandError(str(error), "split the game into several rings") from None
+        raise CommandError(
+            str(error),
+            "read ranks directly from Redis (--reads 0), or split the game into several rings",
+        ) from None
     if as_json:
         what, times = found.full_first
         waits = {"at_peak": wait_ms(found, 1.0), "at_twice": wait_ms(found, 2.0)}
