@@ -7,10 +7,12 @@ exports and lookups all use this rule, so they agree on every rank.
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from agent.boards.final_rewards import Group
-from agent.boards.score_encoding import ScoreEncoding
+
+if TYPE_CHECKING:  # it loads all scoring rules, which `tallyring final verify` does not need
+    from agent.boards.score_encoding import ScoreEncoding
 
 SortKey: TypeAlias = tuple[int, int, bytes]
 """Score, tie-break time and name. The least is the best where lower scores are better."""

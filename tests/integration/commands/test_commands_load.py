@@ -11,6 +11,7 @@ from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
 from tests.waiting import eventually
 
 LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
+LONG_RUNNING |= {"profile export", "profile import"}
 DAY = "day:2026-11-30"
 FINAL = path("boards", "laps", "windows", DAY, "final")
 
@@ -33,8 +34,11 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
 
         await eventually(certified)
         by_api = [
-            ["board", "define", "wins", "--rule=sum"],
+            ["board", "define", "wins", "--rule=sum", "--group=country"],
             ["add", "wins", "ann", "1"],
+            ["profile", "set", "ann", "Ann"],
+            ["profile", "show", "ann"],
+            ["profile", "delete", "ann"],
             ["score", "laps", "ann", "7", "--key=k2", f"--at={at(hours=13)}"],
             ["counter", "matches", "--by=1"],
             ["top", "laps"],
@@ -42,6 +46,9 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["explain", "laps", "ann"],
             ["final", "show", "laps", DAY],
             ["final", "late", "laps", DAY],
+            ["finals"],
+            ["among", "laps", "ann", "bob"],
+            ["groups", "wins", "country"],
             ["certify", "laps", DAY, "--revise", "--dry-run"],
             ["board", "list"],
             ["board", "show", "laps"],
