@@ -9,7 +9,7 @@ import json
 import math
 import random
 from dataclasses import dataclass
-from itertools import cycle, islice
+from itertools import cycle, islice, product
 from pathlib import Path
 
 COSTS_FILE = Path(__file__).with_name("unit_costs.json")
@@ -81,6 +81,7 @@ class Size:
     results_a_s: peak results per second, in all regions together.
     reads_per_s: peak rank reads per second, in this region.
     disk_bytes: scores, live keys and `finals_bytes`.
+    direct_reads: game servers must read ranks from Redis, since the agents cannot serve them all.
     busy: utilization at the peak, by resource.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
         deletion of keys, with `outage_disk_bytes` of spare disk.
@@ -102,6 +103,7 @@ class Size:
     outage_at_mean_s: int
     outage_disk_bytes: int
     outage_disk_bytes_per_day: int
+    direct_reads: bool
     busy: dict[str, float]
 
     @property
@@ -127,8 +129,8 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     cells = 1 + load.groupings
     work_per_s = results_per_s * max(1.0, load.boards / 3) * cells
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
-    for shards in SHARD_COUNTS:
-        read_us = costs.read_us + (shards - 1) * costs.read_shard_us
+    for direct_reads, shards in product((False, True), SHARD_COUNTS):
+        read_us = 0.0 if direct_reads else costs.read_us + (shards - 1) * costs.read_shard_us
         shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
         flush_cores = work_per_s * costs.flush_us / 1e6
         if max(shard_cores, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
@@ -174,6 +176,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
             load.players * load.matches * costs.key_bytes
             + scores_per_day * cells * costs.score_bytes
         ),
+        direct_reads=direct_reads,
         busy={
             "the processes of the shards": shard_cores / shards,
             "flush processes": flush_cores / shards,

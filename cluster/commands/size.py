@@ -83,10 +83,7 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     try:
         found = size_of(Workload(**workload), costs)
     except ValueError as error:
-        raise CommandError(
-            str(error),
-            "read ranks directly from Redis (--reads 0), or split the game into several rings",
-        ) from None
+        raise CommandError(str(error), "split the game into several rings") from None
     if as_json:
         what, times = found.full_first
         waits = {"at_peak": wait_ms(found, 1.0), "at_twice": wait_ms(found, 2.0)}
@@ -97,6 +94,8 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     for row in rows_of(found):
         made.add_row(*row)
     show_table(made)
+    if found.direct_reads:
+        say("This size requires direct reads from Redis: the agents cannot serve so many reads.")
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
         say(f"{name} {_waits(wait_ms(found, load))}.")
     what, times = found.full_first

@@ -20,7 +20,7 @@ COSTS = replace(
     written_bytes=5_000,
     rank_bytes=120,
 )
-PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "20 million": 20 * 10**6}
+PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 million": 25 * 10**6}
 
 
 @pytest.mark.parametrize("text", PLAYERS)
@@ -53,7 +53,15 @@ def test_storage_covers_retention_boards_and_final_standings():
 
 
 def test_redis_memory_per_member_can_be_overridden():
-    assert "69.6 GB" in CliRunner().invoke(size, ["--players=20M", "--rank-bytes=120"]).output
+    assert "87.0 GB" in CliRunner().invoke(size, ["--players=25M", "--rank-bytes=120"]).output
+
+
+def test_reads_that_exceed_the_agents_are_sized_as_direct_reads():
+    load = Workload(8_640_000, matches=1, regions=1, reads=1_000)  # 1,000,000 reads/s at the peak
+    found, without = size_of(load, COSTS), size_of(replace(load, reads=0), COSTS)
+    assert (found.direct_reads, without.direct_reads) == (True, False)
+    assert (found.shards, found.redis_servers > without.redis_servers) == (without.shards, True)
+    assert "requires direct reads" in CliRunner().invoke(size, ["--players=25M"]).output
 
 
 def test_the_key_limit_adds_shards():
