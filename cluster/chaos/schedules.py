@@ -26,7 +26,9 @@ def repeating(contest: Contest, definition: dict[str, Any], add_max: int) -> dic
     if contest.window.name != NAME:
         return definition
     start = _text(contest.window.start_ms - EARLIER * EVERY_S * 1000)
-    schedule = {"start": start, "end": None, "every": f"{EVERY_S}s", "duration": f"{DURATION_S}s"}
+    # An endless series would keep closing windows, and the ring would never be quiet.
+    end = _text(contest.window.end_ms + EVERY_S * 1000)
+    schedule = {"start": start, "end": end, "every": f"{EVERY_S}s", "duration": f"{DURATION_S}s"}
     window = definition["windows"][0] | {"name": NAME, **schedule}
     limits = {"add": {"max": add_max}} if contest.spec.rule == "sum" else {}
     return definition | {"windows": [window], **limits}
