@@ -237,6 +237,17 @@ async def test_tls_options_apply_and_host_names_are_checked(read, tmp_path, form
         assert commands
 
 
+async def replicated(primary):
+    """Wait until the replicas have all data: a new one receives none for up to a second."""
+    _, offset, _ = await primary.ask("ROLE")
+
+    async def caught_up():
+        _, _, replicas = await primary.ask("ROLE")
+        return all(int(acknowledged) >= offset for _, _, acknowledged in replicas)
+
+    await eventually(caught_up)
+
+
 @pytest.mark.parametrize(
     ("topology", "database", "fault"), [(sentinels, 1, fail), (cluster, 0, move_slot)]
 )
@@ -248,6 +259,7 @@ async def test_reads_follow_the_primary(tmp_path, read, topology, database, faul
         url = f"{servers.url.replace('//', LOGIN)}/{database}?{OPTIONS}"
         await eventually(lambda: read(url), equals=[[1928, 3]] * len(PYTHONS))
         primary = await servers.primary()
+        await replicated(primary)
         await fault(servers)
         await eventually(lambda: read(url), equals=[[1928, 3]] * len(PYTHONS))
 
