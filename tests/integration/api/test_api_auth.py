@@ -133,6 +133,7 @@ FOR_ANY_BOARD = {
     "GET /v1/boards",
     "GET /v1/bans",
     "GET /v1/bans/{member}",
+    "GET /v1/finals",  # with `board`
     "GET /v1/ring/keys",
     "POST /v1/rebuild",
     "GET /v1/rebuild",

@@ -361,6 +361,35 @@ async def test_the_last_hour_in_graphs(ring: LocalRing, page: Page) -> None:
     await expect(page.get_by_role("article").filter(has_text="Memory")).to_contain_text("MB")
 
 
+async def test_display_names_are_shown_as_text_edited_and_downloaded(ring, page, session, tmp_path):
+    await send(session, ring["eu"], "PUT", "/v1/boards/named", {"rule": "sum"})
+    entries = [{"member": f"u{number}", "add": 9 - number} for number in (1, 2, 3)]
+    await send(session, ring["eu"], "POST", "/v1/boards/named/entries", {"entries": entries})
+    await send(session, ring["eu"], "PUT", "/v1/profiles/u1", {"name": INJECTED, "data": [1]})
+    await send(session, ring["eu"], "PUT", "/v1/profiles/u2", {"name": "Bea"})
+    await settled(ring)
+    await page.goto(f"{ring['eu'].url}/#/boards")
+    await page.get_by_role("link", name=re.compile("named.*3 players")).click()
+    await expect(page.get_by_role("rowheader")).to_have_text([f"{INJECTED} u1", "Bea u2", "u3"])
+    await page.get_by_role("link", name=INJECTED).click()
+    await page.get_by_text("Edit the profile").click()
+    await page.get_by_label("Display name").fill("=1+1")
+    await page.get_by_role("button", name="Save name").click()
+    await expect(page.get_by_text("Display name: =1+1 [1]")).to_be_visible()
+    await settled(ring)
+    await page.go_back()
+    async with page.expect_download() as download:
+        await page.get_by_role("button", name="Download CSV").click()
+    await (await download.value).save_as(tmp_path / "named.csv")
+    rows = csv.DictReader((tmp_path / "named.csv").read_text("utf-8-sig").splitlines())
+    assert [row["name"] for row in rows] == ["'=1+1", "Bea", ""]
+    await page.get_by_role("link", name="Bea").click()
+    await page.get_by_text("Edit the profile").click()
+    await page.get_by_role("button", name="Delete profile").click()
+    await expect(page.get_by_text("Display name: Bea")).to_be_hidden()
+    assert (await answer(session, ring["eu"], "GET", "/v1/profiles/u2"))[0] == 404
+
+
 async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: Page) -> None:
     await page.goto(ring["eu"].url)
     heading = page.get_by_role("heading", level=1)
@@ -398,32 +427,3 @@ async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: 
     await expect(old).to_be_visible()
     await expect(heading).to_have_text("This agent is not responding.")
     await expect(page.get_by_text("Check that the agent is running")).to_be_visible()
-
-
-async def test_display_names_are_shown_as_text_edited_and_downloaded(ring, page, session, tmp_path):
-    await send(session, ring["eu"], "PUT", "/v1/boards/named", {"rule": "sum"})
-    entries = [{"member": f"u{number}", "add": 9 - number} for number in (1, 2, 3)]
-    await send(session, ring["eu"], "POST", "/v1/boards/named/entries", {"entries": entries})
-    await send(session, ring["eu"], "PUT", "/v1/profiles/u1", {"name": INJECTED, "data": [1]})
-    await send(session, ring["eu"], "PUT", "/v1/profiles/u2", {"name": "Bea"})
-    await settled(ring)
-    await page.goto(f"{ring['eu'].url}/#/boards")
-    await page.get_by_role("link", name=re.compile("named.*3 players")).click()
-    await expect(page.get_by_role("rowheader")).to_have_text([f"{INJECTED} u1", "Bea u2", "u3"])
-    await page.get_by_role("link", name=INJECTED).click()
-    await page.get_by_text("Edit the profile").click()
-    await page.get_by_label("Display name").fill("=1+1")
-    await page.get_by_role("button", name="Save name").click()
-    await expect(page.get_by_text("Display name: =1+1 [1]")).to_be_visible()
-    await settled(ring)
-    await page.go_back()
-    async with page.expect_download() as download:
-        await page.get_by_role("button", name="Download CSV").click()
-    await (await download.value).save_as(tmp_path / "named.csv")
-    rows = csv.DictReader((tmp_path / "named.csv").read_text("utf-8-sig").splitlines())
-    assert [row["name"] for row in rows] == ["'=1+1", "Bea", ""]
-    await page.get_by_role("link", name="Bea").click()
-    await page.get_by_text("Edit the profile").click()
-    await page.get_by_role("button", name="Delete profile").click()
-    await expect(page.get_by_text("Display name: Bea")).to_be_hidden()
-    assert (await answer(session, ring["eu"], "GET", "/v1/profiles/u2"))[0] == 404
