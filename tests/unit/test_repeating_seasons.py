@@ -216,7 +216,7 @@ def test_occurrences_before_an_uncertified_one_are_collected():
 
 def index_of(board, now_ms):
     fields = json.loads(window_index(board, [], "tenure", now_ms))
-    return BoardIndex(None, *(fields[name] for name in BoardIndex._fields[1:]))
+    return BoardIndex(None, *(fields.get(name) for name in BoardIndex._fields[1:]))
 
 
 @pytest.mark.parametrize(
