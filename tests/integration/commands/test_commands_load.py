@@ -34,7 +34,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
 
         await eventually(certified)
         by_api = [
-            ["board", "define", "wins", "--rule=sum", "--group=country"],
+            ["board", "define", "wins", "--rule=sum", "--group=clan"],
             ["add", "wins", "ann", "1"],
             ["profile", "set", "ann", "Ann"],
             ["profile", "show", "ann"],
@@ -48,7 +48,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["final", "late", "laps", DAY],
             ["finals"],
             ["among", "laps", "ann", "bob"],
-            ["groups", "wins", "country"],
+            ["groups", "wins", "clan"],
             ["certify", "laps", DAY, "--revise", "--dry-run"],
             ["board", "list"],
             ["board", "show", "laps"],
