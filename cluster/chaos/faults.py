@@ -15,7 +15,7 @@ from agent.config import AgentSection
 from cluster.chaos import disks
 from cluster.chaos.boards import BOARDS, COUNTERS
 from cluster.chaos.ledger import Ledger
-from cluster.chaos.plan import DAY_MS, Fault, Step
+from cluster.chaos.plan import DAY_MS, PARTS, Fault, Step
 from cluster.chaos.ranks import RankServer, RankServerError
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
@@ -24,6 +24,7 @@ FILE_BYTES = 4096  # what an agent's files may grow to on a "full" disk; also it
 EVIDENCE_S = 8.0  # a cut or a full disk lasts until it refused something, at most so much longer
 POLL_S = 0.02
 LOOK_S = 0.2
+SLOW_START_S = 10.0
 DEFINED = BOARDS.keys() - {COUNTERS}
 
 
@@ -143,10 +144,22 @@ class Injector:
             for name, count in self._cut.items():  # others are still partitioned
                 self._ring.cut_off(name, shards=count)
 
+    async def _start(self, agent: str) -> None:
+        """Start an agent. Each Redis fault restarts its rebuild, so a slow start defers them."""
+        start = asyncio.create_task(self._ring.start(agent))
+        try:
+            await asyncio.wait([start], timeout=SLOW_START_S)
+            if not start.done():
+                async with self._parts.setdefault((agent, PARTS[Fault.REDIS]), asyncio.Lock()):
+                    await asyncio.wait([start])
+            await start
+        finally:
+            start.cancel()
+
     async def _kill(self, step: Step) -> bool:
         self._ring.kill(step.agent)
         await asyncio.sleep(step.seconds)
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         return True
 
     async def _pause(self, step: Step) -> bool:
@@ -163,7 +176,7 @@ class Injector:
         if code != 0:
             self.problems.append(f"after {step}: the agent exited on SIGTERM with code {code}")
         await asyncio.sleep(step.seconds)
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         return True
 
     async def _end(self, step: Step) -> None:
@@ -185,7 +198,7 @@ class Injector:
         agent, copy = self._ring[step.agent], self._copies / step.agent
         await self._ring.stop(step.agent)
         await asyncio.to_thread(disks.copy_disk, agent, copy)
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         await asyncio.sleep(step.seconds)
         return await self._replace(step, copy, disks.roll_back)
 
@@ -198,7 +211,7 @@ class Injector:
             kept = await asyncio.to_thread(disks.copied_cells, agent, copy)
             await self._note_loss(agent, kept)
             await asyncio.to_thread(put, agent, copy)
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         return True
 
     async def _wipe(self, step: Step) -> bool:
@@ -210,7 +223,7 @@ class Injector:
             await self._note_loss(agent, {})
             await asyncio.to_thread(disks.empty, agent)
         await asyncio.sleep(step.seconds)
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         return True
 
     async def _others_know(self, agent: LocalAgent) -> bool:
@@ -246,7 +259,7 @@ class Injector:
         await self._end(step)
         await asyncio.sleep(step.seconds)
         gone = await asyncio.to_thread(disks.lose_token, self._ring[step.agent])
-        await self._ring.start(step.agent)
+        await self._start(step.agent)
         return gone
 
     async def _shift_clock(self, step: Step) -> bool:
@@ -262,7 +275,7 @@ class Injector:
     async def _restart_shifted(self, agent: str, shift_ms: int) -> None:
         self._ring.change(agent, "agent", "clock_shift_ms", shift_ms)
         await self._ring.stop(agent)
-        await self._ring.start(agent)
+        await self._start(agent)
 
     async def _fill_disk(self, step: Step) -> bool:
         agent = self._ring[step.agent]
