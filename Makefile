@@ -10,7 +10,7 @@
 #   make bench [ARGS=...]             run the benchmarks
 #   make lint                         run ruff, import-linter and mypy
 #   make format                       apply ruff's fixes and formatting
-#   make docs                         regenerate the CLI, configuration and error references
+#   make docs                         regenerate the references and the OpenAPI document
 #   make typescript                   rebuild the TypeScript client (needs npm)
 #   make pictures                     regenerate the console screenshots (needs chromium)
 #   make clean                        remove caches and build products (distclean: .venv too)

@@ -9,7 +9,7 @@ from agent.api.boards import IF_MATCH, conditional, tagged_board
 from agent.api.call import Call
 from agent.api.finals import FEED_QUERY, FINAL_GROUP, JSON_LINES, MATCHES, page_or_export
 from agent.api.http.openapi import encoded
-from agent.api.http.route import Route
+from agent.api.http.route import Route, tagged
 from agent.api.probes import ReadyAnswer
 from agent.api.queries import (
     ACK,
@@ -122,8 +122,7 @@ async def show_openapi(call: Call) -> web.Response:
     return call.answer(encoded(ROUTES))
 
 
-ROUTES: tuple[Route, ...] = (
-    # Counters and entries
+_COUNTERS = (
     Route(
         "POST",
         "/v1/counters/{name}",
@@ -151,6 +150,9 @@ ROUTES: tuple[Route, ...] = (
         query=(ACK, PARTIAL),
         codes=("out_of_range", "member_erased", "not_counted", *ACK_CODES),
     ),
+)
+
+_ENTRIES = (
     Route(
         "POST",
         "/v1/boards/{board}/entries",
@@ -166,13 +168,16 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/entries",
         entries.write_entries_of_boards,
+        name="write_to_boards",
         bodies=(BoardEntryBatch,),
         body_bytes_max=BATCH_BYTES_MAX,
         adapter=board_batch,
         query=(ACK, PARTIAL),
         codes=WRITE_CODES,
     ),
-    # Rank reads
+)
+
+_RANKS = (
     Route(
         "GET",
         "/v1/boards/{board}/entries",
@@ -188,6 +193,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/boards/{board}/entries/{member}",
         ranks.show_member,
+        name="show_rank",
         query=(WINDOW, NEIGHBORS, PREVIOUS, EXACT, DETAILS, AFTER, MAX_LAG, OWN_GROUP, PROFILES),
         codes=(*RANK_CODES, "not_ranked"),
     ),
@@ -209,6 +215,7 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/ranks",
         bulk_reads.show_several,
+        name="read_ranks",
         body="batch",
         body_bytes_max=AMONG_BYTES_MAX,
         adapter=read_batch,
@@ -219,12 +226,46 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/boards/{board}/among",
         bulk_reads.show_among,
+        name="rank_among",
         body="among",
         body_bytes_max=AMONG_BYTES_MAX,
         query=(WINDOW, AFTER, MAX_LAG, PROFILES),
         codes=RANK_CODES,
     ),
-    # Boards and windows
+    Route(
+        "GET",
+        "/v1/explain/{board}/{member}",
+        explain.explain,
+        name="explain_score",
+        query=(WINDOW, AFTER),
+        codes=(*CELL_CODES, "too_stale"),
+    ),
+)
+
+_LIVE = (
+    Route(
+        "POST",
+        "/v1/boards/{board}/live",
+        live.make_live_url,
+        access=Access("read"),
+        query=(WINDOW, TOP, GROUP, PROFILES),
+        codes=("unknown_board", "unknown_window"),
+    ),
+    Route(
+        "GET",
+        "/v1/boards/{board}/live",
+        live.show_live,
+        name="stream_top",
+        access=Access("read"),
+        query=(WINDOW, TOP, AFTER, TOKEN, GROUP, PROFILES),
+        codes=RANK_CODES,
+        headers=(("Last-Event-ID", "ID of the last event received, to resume a stream."),),
+        media="text/event-stream",
+        url_caller=live.maker_of,
+    ),
+)
+
+_BOARDS = (
     Route(
         "PUT",
         "/v1/boards/{board}",
@@ -292,34 +333,9 @@ ROUTES: tuple[Route, ...] = (
         query=(OFFSET, LIMIT, GENERATION, SHARD),
         codes=("unknown_board", "unknown_generation"),
     ),
-    # Explanations and live streams
-    Route(
-        "GET",
-        "/v1/explain/{board}/{member}",
-        explain.explain,
-        query=(WINDOW, AFTER),
-        codes=(*CELL_CODES, "too_stale"),
-    ),
-    Route(
-        "POST",
-        "/v1/boards/{board}/live",
-        live.make_live_url,
-        access=Access("read"),
-        query=(WINDOW, TOP, GROUP, PROFILES),
-        codes=("unknown_board", "unknown_window"),
-    ),
-    Route(
-        "GET",
-        "/v1/boards/{board}/live",
-        live.show_live,
-        access=Access("read"),
-        query=(WINDOW, TOP, AFTER, TOKEN, GROUP, PROFILES),
-        codes=RANK_CODES,
-        headers=(("Last-Event-ID", "ID of the last event received, to resume a stream."),),
-        media="text/event-stream",
-        url_caller=live.maker_of,
-    ),
-    # Final standings
+)
+
+_FINALS = (
     Route(
         "GET",
         "/v1/boards/{board}/windows/{window}/final",
@@ -343,6 +359,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/boards/{board}/windows/{window}/late",
         late.show_late,
+        name="list_late_changes",
         query=(OFFSET, LIMIT, GENERATION, SHARD),
         codes=FINAL_CODES,
     ),
@@ -363,8 +380,10 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route("GET", "/v1/finals", feed.list_finals, query=FEED_QUERY, codes=("unknown_board", "busy")),
     Route("GET", "/v1/finals/pending", pending.list_pending_finals, codes=("busy",)),
-    Route("GET", "/v1/ring/keys", export.show_keys),
-    # Actors and stored results
+    Route("GET", "/v1/ring/keys", export.show_keys, name="list_signing_keys"),
+)
+
+_ACTORS = (
     Route(
         "PUT",
         "/v1/boards/{board}/actors/{member}/{actor}",
@@ -393,6 +412,9 @@ ROUTES: tuple[Route, ...] = (
         query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
         codes=(*CELL_CODES, "too_stale"),
     ),
+)
+
+_RESULTS = (
     Route(
         "GET",
         "/v1/boards/{board}/results/{member}",
@@ -407,7 +429,9 @@ ROUTES: tuple[Route, ...] = (
         query=(DRY_RUN,),
         codes=("unknown_board", "unknown_result", "member_erased", *CLOSED_CODES),
     ),
-    # Corrected and imported scores
+)
+
+_CORRECTIONS = (
     Route(
         "DELETE",
         "/v1/boards/{board}/entries/{member}",
@@ -453,7 +477,9 @@ ROUTES: tuple[Route, ...] = (
         query=(DRY_RUN,),
         codes=("unknown_board", *CLOSED_CODES),
     ),
-    # Profiles
+)
+
+_PROFILES = (
     Route(
         "PUT",
         "/v1/profiles/{member}",
@@ -485,7 +511,9 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "GET", "/v1/profiles", profiles.list_profiles, query=(NAME_CURSOR, LIMIT), codes=("busy",)
     ),
-    # Outliers, bans and erasures
+)
+
+_MODERATION = (
     Route(
         "GET",
         "/v1/boards/{board}/outliers",
@@ -537,13 +565,15 @@ ROUTES: tuple[Route, ...] = (
         codes=("too_large", "feature_unsupported", *CLOSED_CODES),
     ),
     Route("GET", "/v1/members/{member}", erasures.show_erasure, codes=("not_erased",)),
-    # The ring and its administration
-    Route("POST", "/v1/peer", peers.peer, codes=("too_large",), media="application/octet-stream"),
+)
+
+_RING = (
     Route("GET", "/v1/ring", ring.show_ring, query=(SHARD,)),
     Route(
         "POST",
         "/v1/ring/leave",
         ring_changes.leave,
+        name="leave_ring",
         body="options",
         query=(SHARD,),
         codes=("ring_conflict", "removed"),
@@ -552,6 +582,7 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/ring/members/{name}/remove",
         ring_changes.remove,
+        name="remove_agent",
         body="options",
         codes=("unknown_agent", "ring_conflict"),
     ),
@@ -559,6 +590,7 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/ring/members/{name}/url",
         ring_changes.readdress,
+        name="set_agent_url",
         body="options",
         codes=("unknown_agent", "ring_conflict", "removed"),
     ),
@@ -566,18 +598,26 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/ring/import",
         import_cells.import_rows,
+        name="import_cells",
         body="cells",
         body_bytes_max=BATCH_BYTES_MAX,
         query=(SHARD,),
         codes=CLOSED_CODES,
     ),
-    Route("POST", "/v1/ring/dismiss", faulty.dismiss, body="selection"),
+    Route("POST", "/v1/ring/dismiss", faulty.dismiss, name="dismiss_quarantined", body="selection"),
     Route(
         "POST",
         "/v1/ring/discount",
         faulty.discount,
+        name="discount_contribution",
         body="selection",
-        codes=("unknown_agent", "unknown_board", "member_erased", *CLOSED_CODES),
+        codes=(
+            "unknown_agent",
+            "unknown_board",
+            "member_erased",
+            "feature_unsupported",
+            *CLOSED_CODES,
+        ),
     ),
     Route("POST", "/v1/audit", audit.start_audit, body="options", codes=("unknown_board",)),
     Route("GET", "/v1/audit", audit.show_audit),
@@ -589,27 +629,16 @@ ROUTES: tuple[Route, ...] = (
         codes=("unknown_board", "rebuilding", "busy"),
     ),
     Route("GET", "/v1/rebuild", rebuild.show_rebuild, query=(REBUILD_ID,)),
-    Route(
-        "POST",
-        "/v1/shard/{call}",
-        peers.answer_calls,
-        codes=("too_large",),
-        media="application/octet-stream",
-    ),
-    Route(
-        "POST",
-        "/v1/peer/{shard}",
-        peers.forward_peer,
-        codes=("too_large", "busy"),
-        media="application/octet-stream",
-    ),
-    # The agent itself
+)
+
+_AGENT = (
     Route("GET", "/v1/history", history.show_history),
-    Route("GET", "/healthz", probes.health),
+    Route("GET", "/healthz", probes.health, name="check_health"),
     Route(
         "GET",
         "/readyz",
         probes.ready,
+        name="check_readiness",
         answer=ReadyAnswer,
         query=(READY_FOR, LOCAL_SHARD),
         statuses=(200, 503),
@@ -618,6 +647,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/metrics",
         probes.metrics,
+        name="show_metrics",
         access=Access("read"),
         media="text/plain",
         query=(LOCAL_SHARD,),
@@ -636,4 +666,48 @@ ROUTES: tuple[Route, ...] = (
         codes=("unknown_route",),
     ),
     Route("GET", "/openapi.json", show_openapi, access=Access("read", boards="any")),
+)
+
+_INTERNAL = (
+    Route(
+        "POST",
+        "/v1/peer",
+        peers.peer,
+        name="exchange_with_peer",
+        codes=("too_large",),
+        media="application/octet-stream",
+    ),
+    Route(
+        "POST",
+        "/v1/shard/{call}",
+        peers.answer_calls,
+        name="call_shard",
+        codes=("too_large",),
+        media="application/octet-stream",
+    ),
+    Route(
+        "POST",
+        "/v1/peer/{shard}",
+        peers.forward_peer,
+        name="exchange_with_peer_shard",
+        codes=("too_large", "busy"),
+        media="application/octet-stream",
+    ),
+)
+
+ROUTES: tuple[Route, ...] = (
+    *tagged("counters", "Increment and read counters.", _COUNTERS),
+    *tagged("entries", "Write scores.", _ENTRIES),
+    *tagged("ranks", "Read pages, ranks and groups, and explain a score.", _RANKS),
+    *tagged("live", "Stream a top-N page as server-sent events.", _LIVE),
+    *tagged("boards", "Define boards and list their windows.", _BOARDS),
+    *tagged("finals", "Read and certify final standings.", _FINALS),
+    *tagged("actors", "Add, remove and list the actors of a member, such as likes.", _ACTORS),
+    *tagged("results", "List and retract stored results.", _RESULTS),
+    *tagged("corrections", "Set, remove and import scores.", _CORRECTIONS),
+    *tagged("profiles", "Store display names.", _PROFILES),
+    *tagged("moderation", "Review outliers, and ban or erase members.", _MODERATION),
+    *tagged("ring", "Inspect and administer the ring.", _RING),
+    *tagged("agent", "Health, metrics and the console of the responding agent.", _AGENT),
+    *tagged("internal", "Traffic between agents and shards. Not for clients.", _INTERNAL),
 )

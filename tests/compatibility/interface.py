@@ -46,6 +46,8 @@ def _fields(prefix, schema, document):
     for keyword in ("anyOf", "oneOf", "allOf"):
         for child in schema.get(keyword, ()):
             yield from _fields(prefix, child, document)
+    for keyword in ("then", "else"):
+        yield from _fields(prefix, schema.get(keyword), document)
     for keyword in ("items", "additionalProperties"):
         yield from _fields(f"{prefix}[]", schema.get(keyword), document)
 

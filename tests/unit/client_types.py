@@ -28,6 +28,18 @@ BUILT = (
 )
 
 
+def with_unions(schema: Any) -> Any:
+    """Replace conditional schemas, which openapi-typescript ignores, with equivalent unions."""
+    if isinstance(schema, list):
+        return [with_unions(each) for each in schema]
+    if not isinstance(schema, dict):
+        return schema
+    result = {name: with_unions(each) for name, each in schema.items()}
+    if result.pop("if", None):
+        result["anyOf"] = [result.pop("else"), result.pop("then")]
+    return result
+
+
 def schemas() -> dict[str, Any]:
     """The schemas that the client names, and those that they refer to, as a document."""
     given = document(ROUTES)
@@ -35,7 +47,7 @@ def schemas() -> dict[str, Any]:
     wanted, found = set(re.findall(r'Schemas\["(\w+)"\]', sources)), dict[str, Any]()
     while wanted:
         name = wanted.pop()
-        found[name] = given["components"]["schemas"][name]
+        found[name] = with_unions(given["components"]["schemas"][name])
         wanted |= set(re.findall(r"#/components/schemas/(\w+)", json.dumps(found[name])))
         wanted -= found.keys()
     components = {"schemas": dict(sorted(found.items()))}

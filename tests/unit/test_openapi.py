@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -14,18 +15,19 @@ from agent.api.http.problem import CODES, problem_of
 from agent.api.routes import ROUTES
 from agent.errors import Refused, Unavailable
 from tests.integration.fixtures.json_schema import faults
+from tests.unit import references
+from tests.unit.documents import page
 
 DOCUMENT: dict[str, Any] = msgspec.json.decode(encoded(ROUTES))
 
 
-def refs(node: Any) -> Iterator[str]:
+def objects(node: Any) -> Iterator[dict[str, Any]]:
     if isinstance(node, dict):
-        yield from (value for key, value in node.items() if key == "$ref")
-        for value in node.values():
-            yield from refs(value)
-    elif isinstance(node, list):
+        yield node
+        node = list(node.values())
+    if isinstance(node, list):
         for value in node:
-            yield from refs(value)
+            yield from objects(value)
 
 
 def operation(method: str, path: str) -> dict[str, Any]:
@@ -46,10 +48,49 @@ def test_every_route_is_described_once() -> None:
 
 
 def test_every_reference_resolves() -> None:
-    found = set(refs(DOCUMENT))
+    found = {each["$ref"] for each in objects(DOCUMENT) if "$ref" in each}
     assert found
     known = {f"#/components/schemas/{name}" for name in DOCUMENT["components"]["schemas"]}
     assert found <= known
+
+
+def test_the_committed_document_is_current() -> None:
+    assert page(references.OPENAPI).splitlines() == references.openapi().splitlines(), "make docs"
+    assert json.loads(page(references.OPENAPI)) == DOCUMENT
+
+
+def test_numbers_have_64_bits() -> None:
+    schemas = list(objects(DOCUMENT))
+    conditions = {id(each["if"]) for each in schemas if "if" in each}
+    formats = {
+        (each["type"], each.get("format"))
+        for each in schemas
+        if each.get("type") in ("integer", "number") and id(each) not in conditions
+    }
+    assert formats == {("integer", "int64"), ("number", "double")}
+
+
+def test_no_schema_makes_generators_invent_a_class() -> None:
+    named = list(DOCUMENT["components"]["schemas"].values())
+    for each in objects(DOCUMENT):
+        assert "oneOf" not in each
+        assert "anyOf" not in each or each["anyOf"][1:] == [{"type": "null"}]
+        assert "properties" not in each or each in named
+
+
+def test_only_peer_and_shard_routes_are_internal() -> None:
+    declared = {tag["name"] for tag in DOCUMENT["tags"]}
+    for path, operations in DOCUMENT["paths"].items():
+        for described in operations.values():
+            (tag,) = described["tags"]
+            assert tag in declared
+            assert (tag == "internal") is path.startswith(("/v1/peer", "/v1/shard/"))
+
+
+def test_a_patch_may_have_a_fractional_score_range() -> None:
+    schema = {"$ref": "#/components/schemas/DefinitionPatch"}
+    assert not faults(schema, {"score": {"max": 9.5}}, DOCUMENT)
+    assert faults(schema, {"rate": {"per_s": 9.5}}, DOCUMENT)
 
 
 def test_every_path_part_is_a_required_parameter() -> None:
@@ -87,6 +128,10 @@ def test_a_code_and_its_status_agree_with_the_error_classes() -> None:
         ({"member": "m", "actor": "a", "present": "no"}, False),
         ({"member": "m", "actor": 7}, False),
         ({"member": "m", "add": "1"}, False),
+        ({"member": "m", "add": {"points": 3, "goals": 0.5}}, True),
+        ({"member": "m", "add": {"points": "3"}}, False),
+        ({"member": "m", "add": 1, "at": "noon"}, False),
+        ({"member": "m", "entries": [{"member": "m"}]}, False),
         ({"member": "m", "more": 1}, False),
         ({"add": 1}, False),
         ({"entries": []}, False),

@@ -17,9 +17,9 @@ import msgspec
 from agent.api.http.bodies import JSON, MSGPACK
 from agent.api.http.problem import CODES, Problem
 from agent.api.http.route import Query, Route
+from agent.api.http.schemas import Schema, either, of_type, reference, schemas_of
 from agent.limits import AGENT_NAME_BYTES_MAX, KEY_BYTES_MAX, MEMBER_BYTES_MAX, WINDOW_BYTES_MAX
 
-REF = "#/components/schemas/{name}"
 PROBLEM = "application/problem+json"
 _PATH_PART = re.compile(r"\{(\w+)\}")
 _PATH_PARTS = {  # what each is, and its most characters
@@ -54,11 +54,8 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
     types: list[Any] = [Problem]
     for route in routes:
         types += [*route.bodies, *([] if route.answer is None else [route.answer])]
-    schemas, components = msgspec.json.schema_components(types, ref_template=REF)
-    components = _with_integers(components)
-    schema_of = {
-        repr(kind): _with_integers(schema) for kind, schema in zip(types, schemas, strict=True)
-    }
+    schemas, components = schemas_of(types)
+    schema_of = dict(zip(map(repr, types), schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schema_of)
@@ -72,6 +69,8 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
             " `as_of` maps each region to the time up to which its writes are included, and"
             " `max_lag_ms` is the largest lag among them (null if unknown).",
         },
+        "servers": [{"url": "/", "description": "Any agent of the ring."}],
+        "tags": [tag._asdict() for tag in dict.fromkeys(route.tag for route in routes)],
         "paths": paths,
         "components": {
             "schemas": components,
@@ -86,30 +85,10 @@ def encoded(routes: tuple[Route, ...]) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(document(routes)))
 
 
-def _with_integers(schema: Any) -> Any:
-    """A schema that says `integer` where only whole numbers are taken, `10.0` among them.
-
-    msgspec has no type for those: here they are unions of both, or multiples of 1.
-    """
-    if isinstance(schema, list):
-        return [_with_integers(part) for part in schema]
-    if not isinstance(schema, dict):
-        return schema
-    result = {name: _with_integers(part) for name, part in schema.items()}
-    if result.get("multipleOf") == 1:
-        del result["multipleOf"]
-        result["type"] = "integer"
-    options = result.get("anyOf", ())
-    if {"type": "integer"} in options and {"type": "number"} in options:
-        options = [part for part in options if part != {"type": "number"}]
-        del result["anyOf"]
-        result |= options[0] if len(options) == 1 else {"anyOf": options}
-    return result
-
-
 def _operation(route: Route, schema_of: dict[str, Any]) -> dict[str, Any]:
     operation: dict[str, Any] = {
-        "operationId": route.function.__name__,
+        "operationId": route.name or route.function.__name__,
+        "tags": [route.tag.name],
         "summary": route.summary,
         "parameters": [
             *map(_path_part, _PATH_PART.findall(route.path)),
@@ -128,13 +107,23 @@ def _operation(route: Route, schema_of: dict[str, Any]) -> dict[str, Any]:
         operation["security"] = [{}, {"token": []}]
         operation["x-scope"] = route.scope
     if route.bodies:
-        kinds = [schema_of[repr(kind)] for kind in route.bodies]
-        schema = kinds[0] if len(kinds) == 1 else {"oneOf": kinds}
+        schema = _body(route, schema_of)
         operation["requestBody"] = {
             "required": route.body_required,
             "content": {JSON: {"schema": schema}, MSGPACK: {"schema": schema}},
         }
     return operation
+
+
+def _body(route: Route, schema_of: dict[str, Any]) -> Schema:
+    """The schema of a request body. Of two types, the second is recognized by its fields."""
+    schemas: list[Schema] = [schema_of[repr(kind)] for kind in route.bodies]
+    if len(schemas) == 1:
+        return schemas[0]
+    first, second = schemas
+    condition = {"required": list(route.bodies[1].__struct_fields__)}
+    names = " or ".join(kind.__name__ for kind in route.bodies)
+    return {"description": f"{names}.", **either(condition, second, first)}
 
 
 def _path_part(name: str) -> dict[str, Any]:
@@ -149,7 +138,7 @@ def _path_part(name: str) -> dict[str, Any]:
 
 
 def _query(query: Query) -> dict[str, Any]:
-    schema: dict[str, Any] = {"type": query.kind}
+    schema = of_type(query.kind)
     if query.kind == "integer":
         schema |= {"minimum": query.least, "maximum": query.greatest}
     elif query.least:
@@ -180,7 +169,7 @@ def _problems(route: Route) -> dict[str, Any]:
     return {
         str(status): {
             "description": f"{HTTPStatus(status).phrase}: {', '.join(codes)}",
-            "content": {PROBLEM: {"schema": {"$ref": REF.format(name="Problem")}}},
+            "content": {PROBLEM: {"schema": reference("Problem")}},
         }
         for status, codes in sorted(by_status.items())
     }

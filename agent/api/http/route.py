@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from inspect import getdoc
-from typing import Any, Literal, TypeAlias, get_args, get_type_hints
+from typing import Any, Literal, NamedTuple, TypeAlias, get_args, get_type_hints
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -58,6 +58,13 @@ class Query:
         return number
 
 
+class Tag(NamedTuple):
+    """A group of routes in the OpenAPI document, from which generators make one class."""
+
+    name: str
+    description: str
+
+
 Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Takes the request as an `agent.api.call.Call`; returns the answer, or a whole response."""
 
@@ -69,6 +76,7 @@ class Route:
     The path's variables and the query parameters become the request's fields of the same names.
 
     target: the action; or a handler, for what exists only in HTTP, such as probes and streams.
+    name: the OpenAPI operation ID, if the target's name is unclear without its module.
     body: the request's field that receives the body. The body is optional if it has a default.
     adapter: replaces the plain binding, to handle headers, unusual bodies or streams.
     access: what a handler requires of a token; None if every client may call it.
@@ -86,6 +94,7 @@ class Route:
     method: Literal["GET", "PUT", "PATCH", "POST", "DELETE"]
     path: str
     target: Action[Any, Any] | Handler
+    name: str = ""
     body: str = ""
     body_bytes_max: int = REQUEST_BYTES_MAX
     query: tuple[Query, ...] = ()
@@ -100,6 +109,7 @@ class Route:
     statuses: tuple[int, ...] = (200,)
     url_caller: Callable[[Any, Mapping[str, str], str], Token] | None = None
     body_required: bool = field(init=False, default=True)
+    tag: Tag = field(init=False)
     action: Action[Any, Any] = field(init=False)
     function: Callable[..., Any] = field(init=False)
 
@@ -183,3 +193,10 @@ class Route:
             seen.add(target)
             values[target] = query.parse(value)
         return values
+
+
+def tagged(name: str, description: str, routes: tuple[Route, ...]) -> tuple[Route, ...]:
+    """Put routes in one group of the OpenAPI document, and return them."""
+    for route in routes:
+        route.tag = Tag(name, description)
+    return routes

@@ -7,11 +7,15 @@ from typing import Any
 import msgspec
 
 from agent.boards.definition import Definition
+from agent.entry import Number
 from agent.service.validation import refuse
 
-_NUMBERS = dict[str, int | float | None]
 # These may be partial, so they are validated after merging.
-_OBJECTS = {"score": _NUMBERS, "rate": _NUMBERS, "add": dict[str, Any]}
+_OBJECTS = {
+    "score": dict[str, Number | None],
+    "rate": dict[str, int | float | None],
+    "add": dict[str, Any],
+}
 DefinitionPatch = msgspec.defstruct(
     "DefinitionPatch",
     [

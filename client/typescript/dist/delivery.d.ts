@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -24,15 +24,11 @@ export interface Outbox {
 export declare class MemoryOutbox implements Outbox {
     protected waiting: Map<number, {
         member: string;
-        add?: (number) | {
-            [key: string]: number;
-        } | null;
-        score?: (number) | {
-            [key: string]: number;
-        } | null;
+        add?: import("../api.js").components["schemas"]["EntryScore"] | null;
+        score?: import("../api.js").components["schemas"]["EntryScore"] | null;
         actor?: string | null;
         present?: boolean | null;
-        at?: number | string | null;
+        at?: import("../api.js").components["schemas"]["Timestamp"] | null;
         key?: string | null;
         data?: unknown;
         groups?: {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

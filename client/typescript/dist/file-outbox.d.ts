@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

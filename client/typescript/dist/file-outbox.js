@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;

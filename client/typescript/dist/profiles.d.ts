@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /** Streams profiles to the batch route. */
 import type { components } from "../api.js";
 import { type Rows } from "./importing.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b334fe3c0cfac796
+// Made by `make typescript` from 24b8042eca9cb2a0
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
