@@ -155,7 +155,7 @@ def assemble(
         collector=collector,
         certifier=certifier,
         redis_scrubber=redis_scrubber,
-        profiles=ProfileLookup(rank_store.reads, readers, shards),
+        profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,
     )

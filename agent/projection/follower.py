@@ -263,7 +263,7 @@ async def take_over(parts: Parts, replaced: Watermark, claim: Claim) -> Follower
     """
     _, fresh = await _fresh(parts, claim)
     vv, as_of = least_vv(replaced.vv, fresh.vv), least_as_of(replaced.as_of, fresh.as_of)
-    watermark = replace(fresh, vv=vv, as_of=as_of)
+    watermark = replace(fresh, vv=vv, as_of=as_of, has_profiles=replaced.has_profiles)
     await parts.writer.take_over(watermark, replaced)
     parts.counts.take_overs += 1
     return await go_on(parts, watermark)

@@ -8,6 +8,7 @@ change is never mistaken for a complete one.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from itertools import chain, islice
 
 import structlog
@@ -56,7 +57,8 @@ class ProfileHash:
     async def adopt(self) -> None:
         """Keep the hash that Redis has if it is of this tenure, and otherwise schedule a refill."""
         keys = self._keys
-        existing = await self._client.existing([keys.served, keys.filling, keys.used])
+        existing = await self._client.existing([keys.served, keys.filling])
+        existing = [*existing, self._writer.watermark.has_profiles]
         if not any(existing) and not await self._parts.read(has_profiles):
             self._parts.on_swapped(PROFILES_ID, 0)  # ends a rebuild that waits for them
             return
@@ -76,8 +78,7 @@ class ProfileHash:
         change.set_fields(keys.filling, {MARKER: b""})  # tells the next follower to refill
         if not self._is_served:
             change.unlink(keys.served)
-        change.put(keys.used.encode(), b"1")
-        await self._writer.write(change)
+        await self._write_as_used(change)
 
     async def refill_lost(self) -> None:
         """Schedule a refill if the hash was deleted or evicted."""
@@ -96,7 +97,7 @@ class ProfileHash:
             if row.space == PROFILES_SPACE and row.slot == PROFILE_SLOT
         }
         if profiles and not self.is_used:  # every profile will arrive through the log
-            await self._writer.write(self._created(self._keys.served))
+            await self._create(self._keys.served)
             self.is_used = self._is_served = True
         await self._store(profiles | dict.fromkeys(erased_names))
 
@@ -110,15 +111,19 @@ class ProfileHash:
         if self.is_used and removed:
             await self._remove(removed)
         stored = ((member, text) for member, text in profiles.items() if text is not None)
-        while self._targets() and (page := dict(islice(stored, PAGE_PROFILES))):
-            await self._put(self._targets(), page)
+        try:
+            while self._targets() and (page := dict(islice(stored, PAGE_PROFILES))):
+                await self._put(self._targets(), page)
+        except OutOfMemoryError:  # ranks need the room; agents can read profiles from SQLite
+            self._parts.memory.lost(PROFILES_ID, full=True)
+            await self.refill(serve=False)
 
     async def fill(self) -> bool:
         """Do one slice of a refill; returns whether there was anything to do."""
         if self.is_complete or self._parts.memory.waits(PROFILES_ID):
             return False
         if self._is_due:
-            await self._writer.write(self._created(self._keys.filling))
+            await self._create(self._keys.filling)
             self._is_due, self._after = False, b""
         try:
             await self._fill_pages()
@@ -137,7 +142,6 @@ class ProfileHash:
             if last is None:
                 await self._swap()
                 return
-            await self._parts.memory.require_room([*chain.from_iterable(profiles.items())])
             await self._put([self._keys.filling], profiles)
             self._after = last
 
@@ -149,13 +153,15 @@ class ProfileHash:
         self._is_served, self._after = True, None
         self._parts.on_swapped(PROFILES_ID, 0)
 
-    def _created(self, key: str) -> Change:
-        """The steps that create an empty hash."""
+    async def _create(self, key: str) -> None:
+        """Create an empty hash."""
         change = Change()
         change.unlink(key)
         change.set_fields(key, {MARKER: self._writer.watermark.tenure.encode()})
-        change.put(self._keys.used.encode(), b"1")
-        return change
+        await self._write_as_used(change)
+
+    async def _write_as_used(self, change: Change) -> None:
+        await self._writer.write(change, replace(self._writer.next(), has_profiles=True))
 
     def _targets(self) -> list[str]:
         """The hashes that receive changes."""
@@ -163,6 +169,8 @@ class ProfileHash:
         return served if self._after is None else [*served, self._keys.filling]
 
     async def _put(self, keys: Iterable[str], profiles: Mapping[bytes, bytes]) -> None:
+        """Raises OutOfMemoryError before the profiles take the room that ranks need."""
+        await self._parts.memory.require_room([*chain.from_iterable(profiles.items())])
         change = Change()
         for key in keys if profiles else ():
             change.set_fields(key, profiles)

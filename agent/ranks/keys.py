@@ -201,7 +201,8 @@ class Watermark:
 
     batch: from a random number after each rebuild, so that a delayed duplicate of an earlier change
     never matches. lease_until_ms: other agents only see that it moves (`LeaseTimer`), or that 0
-    gives up the lease.
+    gives up the lease. has_profiles: the hash of profiles should exist; a separate key could be
+    evicted together with it.
     """
 
     claim: Claim
@@ -212,6 +213,7 @@ class Watermark:
     lease_until_ms: int
     code: int = CODE_VERSION
     tenure: str = ""
+    has_profiles: bool = False
 
     def guard(self) -> Guard:
         """The fields that a change compares first."""
@@ -225,6 +227,7 @@ class Watermark:
             "lsn": str(self.lsn),
             "batch": str(self.batch),
             "lease_until_ms": str(self.lease_until_ms),
+            **({"profiles": "1"} if self.has_profiles else {}),
         }
 
     def includes(self) -> dict[str, str]:
@@ -291,6 +294,7 @@ def watermark_in(fields: Fields) -> Watermark | None:
             lease_until_ms=int(text["lease_until_ms"]),
             code=int(text["code"]),
             tenure=text.get(TENURE, ""),  # older versions did not write it
+            has_profiles="profiles" in text,
         )
     except (KeyError, ValueError, AttributeError):
         return None

@@ -1,13 +1,15 @@
 -- Reads profiles of one shard; see agent/ranks/profiles.py.
 --
--- KEYS     the watermark, the hash of profiles, and the string that says it should exist
+-- KEYS     the watermark and the hash of profiles
 -- ARGV[1]  msgpack: the members
+-- ARGV[2]  the ring, and ARGV[3] the region, that must own the watermark
 -- Returns  a status letter followed by a JSON array with a profile or null per member:
 --          C (current), S (stale: filled before a takeover), or only M (missing)
 local members = cmsgpack.unpack(ARGV[1])
-local tenure = redis.call('HMGET', KEYS[1], 'tenure')[1]
+local tenure, ring, region, is_used =
+  unpack(redis.call('HMGET', KEYS[1], 'tenure', 'ring', 'region', 'profiles'))
 local filled_in = redis.call('HMGET', KEYS[2], '')[1]
-if not tenure or (not filled_in and redis.call('GET', KEYS[3])) then
+if not tenure or ring ~= ARGV[2] or region ~= ARGV[3] or (is_used and not filled_in) then
   return 'M'
 end
 local profiles = {}

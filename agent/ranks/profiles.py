@@ -22,23 +22,21 @@ _decode = msgspec.json.Decoder(list[Profile | None]).decode
 
 
 class ProfileKeys(NamedTuple):
-    """One shard's keys. None of the last three exists until the shard has a profile.
+    """One shard's keys. Neither hash exists until the shard has a profile.
 
     filling: the hash that will replace `served`.
-    used: a string that tells a lost hash from a shard without profiles.
     """
 
     watermark: str
     served: str
     filling: str
-    used: str
 
 
 @cache
 def profile_keys(shard: int) -> ProfileKeys:
     """The keys of a shard."""
     served = f"tr:{{{TAGS[shard]}}}:profiles"
-    return ProfileKeys(Keys(shard).watermark, served, f"{served}:new", f"{served}:used")
+    return ProfileKeys(Keys(shard).watermark, served, f"{served}:new")
 
 
 class Fetched(NamedTuple):
@@ -49,9 +47,11 @@ class Fetched(NamedTuple):
 
 
 async def fetch_profiles(
-    client: RankClient, members: Mapping[int, Sequence[str]]
+    client: RankClient, members: Mapping[int, Sequence[str]], owners: Sequence[tuple[str, str]]
 ) -> dict[int, Fetched]:
     """Read the profiles of members by shard, omitting shards whose hash is missing or corrupt.
+
+    `owners` has each shard's ring and region. A hash of another owner counts as missing.
 
     Raises:
         redis.exceptions.RedisError, OSError: Redis did not respond.
@@ -59,7 +59,7 @@ async def fetch_profiles(
     calls: dict[int, ScriptCall] = {}
     for shard, names in members.items():
         keys = profile_keys(shard)
-        calls[shard] = (keys.watermark, keys.served, keys.used), (pack(names),)
+        calls[shard] = (keys.watermark, keys.served), (pack(names), *owners[shard])
     replies: dict[int, bytes] = {}
 
     async def fetch(node: RankClient, shards: Sequence[int]) -> None:

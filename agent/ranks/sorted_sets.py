@@ -129,8 +129,8 @@ class SortedSets:
         self.health = ReadHealth(lambda: projector.watermark is not None)
         self._must_split = client.is_cluster
         region = config.agent.region
-        self._owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
-        self._owners[self.own] = ring, region
+        self.owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
+        self.owners[self.own] = ring, region
         self._client, self._replica = client, replica
         self._readers = readers
         self._projector = projector
@@ -254,7 +254,7 @@ class SortedSets:
         def decode(shards: Sequence[int], reply: bytes) -> list[list[Any]]:
             heads, results = msgpack.unpackb(reply, raw=True)
             for shard, head in zip(shards, heads, strict=True):
-                sets[shard] = shard_set_in(placed, self._owners[shard], *head)
+                sets[shard] = shard_set_in(placed, self.owners[shard], *head)
             return results  # type: ignore[no-any-return]
 
         if len(shards) == 1 or not (split or self._must_split):

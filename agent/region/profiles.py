@@ -92,7 +92,14 @@ def _failed(changes: Sequence[ProfileChange], error: Refused | Indefinite) -> li
 class ProfileLookup:
     """Reads profiles from Redis, or from their shards' databases while a hash is unavailable."""
 
-    def __init__(self, client: RankClient, readers: Readers, shards: Shards) -> None:
+    def __init__(
+        self,
+        client: RankClient,
+        readers: Readers,
+        shards: Shards,
+        owners: Sequence[tuple[str, str]],
+    ) -> None:
+        self._owners = owners
         self._client = client
         self._readers = readers
         self._shards = shards
@@ -113,7 +120,7 @@ class ProfileLookup:
                 by_shard[self._shards.of(member)].append(member)
         fetched: dict[int, Fetched] = {}
         with suppress(RedisError, OSError):
-            fetched = await fetch_profiles(self._client, by_shard)
+            fetched = await fetch_profiles(self._client, by_shard, self._owners)
         profiles: dict[str, Profile | None] = {}
         for shard, names in by_shard.items():
             part = fetched.get(shard)

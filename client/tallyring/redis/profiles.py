@@ -17,7 +17,7 @@ CALL_MEMBERS = 1_000  # Redis serves no other client during a script call
 _SCRIPT = """
 local watermark = redis.call('HMGET', KEYS[1], 'ring', 'region', 'code')
 local values = redis.call('HMGET', KEYS[2], '', unpack(cjson.decode(ARGV[1])))
-if not table.remove(values, 1) and redis.call('GET', KEYS[3]) then
+if not table.remove(values, 1) and redis.call('HMGET', KEYS[1], 'profiles')[1] then
   return {watermark, false}
 end
 for i = 1, #values do
@@ -38,7 +38,7 @@ async def with_profiles(
 
     async def read(shard: int, members: list[str]) -> None:
         key = f"tr:{{{TAGS[shard]}}}:profiles"
-        keys = (watermark_key(shard), key, f"{key}:used")
+        keys = (watermark_key(shard), key)
         watermark, text = await connection.run(_SCRIPT, keys, json.dumps(members))
         topology.check(watermark)
         try:

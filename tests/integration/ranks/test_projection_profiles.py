@@ -8,6 +8,7 @@ import pytest
 
 from agent.crdt import profile
 from agent.projection import profiles as projection
+from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.profiles import PROFILES_ID, ProfileHash
 from agent.ranks.client import ACL_RULES
 from agent.ranks.profiles import fetch_profiles, profile_keys
@@ -22,7 +23,9 @@ from tests.integration.fixtures.projection_rig import dying, rig
 from tests.waiting import eventually
 
 KEYS = profile_keys(0)
+OWNERS = [("demo", "eu")]
 NAMES = {f"m{number:03}": f"Name {number}" for number in range(120)}
+LONG_NAMES = {f"m{number:04}": f"{number:0250}" for number in range(6_000)}
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +55,7 @@ async def holds(agent, names):
 
 
 async def looked_up(agent, *members):
-    lookup = ProfileLookup(agent.rank_store.reads, agent.readers, Shards())
+    lookup = ProfileLookup(agent.rank_store.reads, agent.readers, Shards(), OWNERS)
     return [each and each.name for each in await lookup.of(members)]
 
 
@@ -67,7 +70,8 @@ async def test_ring_without_profiles_has_no_profile_keys(agent):
         agent.erase("eve")
         await agent.projected("points")
         assert await agent.redis.keys("*profile*") == []
-        assert await fetch_profiles(agent.client, {0: ["ann"]}) == {0: ([None], True)}
+        assert not await agent.redis.hexists(KEYS.watermark, "profiles")
+        assert await fetch_profiles(agent.client, {0: ["ann"]}, OWNERS) == {0: ([None], True)}
 
 
 async def test_hash_follows_renames_deletions_and_erasures(agent):
@@ -88,13 +92,87 @@ async def test_lost_hash_is_never_read_as_empty_and_is_refilled(agent, loss):
     async with agent.projecting():
         await holds(agent, NAMES)
     await agent.redis.execute_command(*loss)
-    assert await fetch_profiles(agent.client, {0: ["m001"]}) == {}
+    assert await fetch_profiles(agent.client, {0: ["m001"]}, OWNERS) == {}
     assert await looked_up(agent, "m001", "nobody") == ["Name 1", None]
     async with agent.projecting():
         await holds(agent, NAMES)
         await agent.redis.execute_command(*loss)
         rename(agent, {"m001": "New"})  # may recreate the key with this profile alone
         await holds(agent, NAMES | {"m001": "New"})
+
+
+async def test_profile_is_right_after_every_step_of_a_rebuild(agent, monkeypatch):
+    scores, apply, steps = agent.fill(3), ConditionalWriter._apply, []
+    rename(agent, NAMES)
+
+    async def observed(writer, *arguments):
+        await apply(writer, *arguments)
+        has_ranks = not writer.holding and await agent.redis.exists(KEYS.watermark)
+        steps.append((has_ranks, await in_redis(agent), await looked_up(agent, "m119")))
+
+    async with agent.projecting():
+        await holds(agent, NAMES)
+        await agent.redis.flushall()
+        monkeypatch.setattr(ConditionalWriter, "_apply", observed)
+        await eventually(lambda: steps and steps[-1][1] == NAMES)
+        await agent.serving(scores)
+    assert (True, None, ["Name 119"]) in steps  # the ranks are back before the hash
+    assert {name for _, _, (name,) in steps} == {"Name 119"}
+
+
+async def test_eviction_of_all_profile_keys_is_not_read_as_no_profiles(agent):
+    rename(agent, NAMES)
+    async with agent.projecting():
+        await holds(agent, NAMES)
+    assert await agent.redis.unlink(*await agent.redis.keys("*profile*"))
+    assert await looked_up(agent, "m001") == ["Name 1"]
+    async with agent.projecting():
+        await holds(agent, NAMES)
+
+
+async def test_profiles_in_the_redis_of_another_ring_are_not_served(agent, server, tmp_path):
+    rename(agent, NAMES)
+    async with rig(tmp_path / "other", server.url, ring="other") as other, other.projecting():
+        rename(other, {"m001": "Stranger"})
+        await holds(other, {"m001": "Stranger"})
+        assert await looked_up(agent, "m001", "m002") == ["Name 1", "Name 2"]
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+async def test_full_redis_serves_ranks_with_stored_profiles_until_there_is_room(agent, policy):
+    names, scores = dict(LONG_NAMES), agent.fill(3)
+    rename(agent, names)
+    async with agent.projecting():
+        await holds(agent, names)
+    size = await agent.redis.memory_usage(KEYS.served)
+    used = (await agent.redis.info("memory"))["used_memory"]
+    await agent.redis.flushall()
+    await agent.redis.config_set("maxmemory-policy", policy, "maxmemory", used - size // 2)
+    async with agent.projecting():
+        await eventually(agent.projector.memory.waiting, equals=[PROFILES_ID])
+        rename(agent, {"m0001": "New", "m0002": None})
+        agent.add("points", {"late": 1})
+        await agent.serving(scores | {"late": 1})
+        assert await looked_up(agent, "m0001", "m0002", "m5999") == ["New", None, names["m5999"]]
+        assert await in_redis(agent) is None
+        await agent.redis.config_set("maxmemory", 0)
+        del names["m0002"]
+        await holds(agent, names | {"m0001": "New"})
+
+
+async def test_profiles_that_fill_redis_do_not_stop_the_ranks(agent):
+    names, scores = LONG_NAMES, agent.fill(3)
+    async with agent.projecting():
+        await agent.serving(scores)
+        used = (await agent.redis.info("memory"))["used_memory"]
+        await agent.redis.config_set("maxmemory", used + 500_000)
+        rename(agent, names)
+        agent.add("points", {"late": 1})
+        await agent.serving(scores | {"late": 1})
+        assert await looked_up(agent, "m5999") == [names["m5999"]]
+        await eventually(agent.projector.memory.waiting, equals=[PROFILES_ID])
+        await agent.redis.config_set("maxmemory", 0)
+        await holds(agent, names)
 
 
 async def test_takeover_serves_the_old_hash_and_keeps_changes_made_during_the_refill(
@@ -191,3 +269,13 @@ async def test_scrubber_repairs_wrong_missing_and_foreign_profiles(agent, wrong)
         await eventually(lambda: agent.redis.hexists(KEYS.served, "stranger"), equals=False)
         await holds(agent, NAMES)
         assert scrubber.counts.differences == wrong + 2
+
+
+async def test_takeover_by_a_database_without_profiles_replaces_a_lost_hash(server, tmp_path):
+    async with rig(tmp_path / "old", server.url) as agent:
+        rename(agent, NAMES)
+        async with agent.projecting():
+            await holds(agent, NAMES)
+        await agent.redis.unlink(KEYS.served)
+    async with rig(tmp_path / "restored", server.url) as agent, agent.projecting():
+        await holds(agent, {})
