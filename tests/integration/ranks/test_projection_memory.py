@@ -7,10 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from agent.boards.groupings import Grouping
+from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.projection.status import Counts
 from agent.ranks.keys import Keys
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
+from tests.integration.ranks.test_group_index import shown, shows
 from tests.waiting import eventually
 
 KEYS = Keys()
@@ -121,6 +124,25 @@ async def test_a_policy_that_evicts_every_rebuild_comes_with_advice(agent: Rig) 
 
         await eventually(gives_up)
         assert "set its maxmemory-policy to 'noeviction'" in agent.projector.status().error
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+async def test_groups_without_room_are_unavailable_until_there_is_room(tmp_path, policy):
+    async with valkey(tmp_path / "redis") as server, rig(tmp_path / "eu", server.url) as agent:
+        agent.define("b", rule="sum", ties="shared", groups=(Grouping("clan"),))
+        scores = {f"{number:0200}": number for number in range(1, 3_001)}
+        agent.write("b", [Entry(name, add=n, groups={"clan": "x"}) for name, n in scores.items()])
+        async with agent.projecting():
+            await shows(agent, {"clan:x": scores})
+        used = int((await agent.redis.info("memory"))["used_memory"])
+        size = await agent.redis.memory_usage(KEYS.board("b", "all"))  # the index is larger
+        await agent.redis.flushall()
+        await agent.redis.config_set("maxmemory-policy", policy, "maxmemory", used - size)
+        async with agent.projecting():
+            await eventually(agent.projector.memory.waiting, equals=[("b", "all")])
+            assert await shown(agent) is None
+            await agent.redis.config_set("maxmemory", 0)
+            await shows(agent, {"clan:x": scores})
 
 
 def work(counts: Counts) -> int:

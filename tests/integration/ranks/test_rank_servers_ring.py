@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -14,14 +15,18 @@ import pytest
 
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
-from cluster.expected import BoardSpec
+from agent.ranks.profiles import profile_keys
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.rank_servers import KINDS, RankServers
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.local_ring_rig import answer, send
 from tests.integration.fixtures.rank_servers_rig import fail, hand_over, move_slot
 from tests.waiting import eventually
 
 MEMBERS = 50
+PARITY = {f"m{number}": str(number % 2) for number in range(MEMBERS)}
+BOARD = {"rule": "sum", "ties": "member", "groups": [{"name": "parity"}]}
 
 
 class Counts:
@@ -45,17 +50,20 @@ class Counts:
                 return
             member = f"m{number % MEMBERS}"
             self.sent[member] += 1
-            async with self._session.post(self._url, json={"member": member, "add": 1}) as answer:
-                assert answer.status == 200, await answer.text()
+            entry = {"member": member, "add": 1, "groups": {"parity": PARITY[member]}}
+            async with self._session.post(self._url, json=entry) as response:
+                assert response.status == 200, await response.text()
             self.answered_ms.append(time.time_ns() // 1_000_000)
 
     async def scores(self) -> tuple[dict[str, int], dict[str, str | None]] | None:
         """The scores by member and their `as_of` by region; None where they are refused."""
-        async with self._session.get(f"{self._url}?limit={MEMBERS}&offset=0") as answer:
-            page = await answer.json(content_type=None)
-            if answer.status != 200:
-                assert answer.status == 503, page
+        url = f"{self._url}?limit={MEMBERS}&offset=0&profiles=true"
+        async with self._session.get(url) as response:
+            page = await response.json(content_type=None)
+            if response.status != 200:
+                assert response.status == 503, page
                 return None
+        assert all(row["profile"]["name"] == row["member"].upper() for row in page["entries"])
         return {entry["member"]: entry["score"] for entry in page["entries"]}, page["as_of"]
 
     async def read(self, regions: list[Counts]) -> None:
@@ -75,6 +83,17 @@ class Counts:
             self.shown += least > 0
 
 
+async def set_profiles(session, agent, data):
+    rows = [{"member": member, "name": member.upper(), "data": data} for member in PARITY]
+    await send(session, agent, "POST", "/v1/profiles", {"profiles": rows})
+
+
+async def odd_group(session, agent):
+    path = f"/v1/boards/points/entries?group=parity:1&limit={MEMBERS}&profiles=true"
+    rows = (await answer(session, agent, "GET", path))[1].get("entries", ())
+    return {row["member"]: (row["score"], row["profile"]["data"]) for row in rows}
+
+
 @pytest.mark.parametrize("event", [fail, hand_over, move_slot])
 async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
     tmp_path: Path,
@@ -86,7 +105,9 @@ async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
         KINDS["sentinels"](tmp_path / "sentinels") as us,
         LocalRing(("eu", "us"), redis_urls={"eu": eu.url, "us": us.url}) as ring,
     ):
-        await ring.define([BoardSpec("points", "sum", ties="member")])
+        await send(session, ring["eu"], "PUT", "/v1/boards/points", BOARD)
+        await set_profiles(session, ring["eu"], "before")
+        await settled(ring)
         regions = [Counts(ring[name], session) for name in ("eu", "us")]
         async with asyncio.TaskGroup() as group:
             for region in regions:
@@ -97,6 +118,7 @@ async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
             before = [await servers.primary() for servers in changed]
             for servers in changed:
                 await event(servers)
+            await set_profiles(session, ring["us"], "after")
 
             async def moved() -> bool:
                 return not {*before} & {await servers.primary() for servers in changed}
@@ -116,3 +138,9 @@ async def test_ranks_of_two_regions_are_right_or_refused_while_servers_change(
             return all(each is not None and each[0] == total for each in found)
 
         await eventually(equal)
+        odd = {member: (score, "after") for member, score in total.items() if PARITY[member] == "1"}
+        for name, servers in (("eu", eu), ("us", us)):
+            await eventually(partial(odd_group, session, ring[name]), equals=odd)
+            primary = await servers.primary()
+            stored = partial(primary.ask, "HGET", profile_keys(0).served, "m1")
+            await eventually(stored, equals=b'{"name":"M1","data":"after"}')

@@ -2,6 +2,7 @@
 
 import csv
 import json
+from contextlib import suppress
 from functools import partial
 
 import aiohttp
@@ -238,7 +239,7 @@ async def test_audit_reports_and_repairs_a_wrong_profile_in_redis(regions):
         assert json.loads(await read())["name"] == "Right"
 
 
-async def test_split_leaves_each_profile_in_its_members_shard_only():
+async def test_profiles_and_groups_survive_a_split_and_a_restore(tmp_path):
     names = {member: member.upper() for member in both_shards("s", 3)}
     rows = [{"member": member, "name": name} for member, name in names.items()]
     settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
@@ -246,9 +247,19 @@ async def test_split_leaves_each_profile_in_its_members_shard_only():
         aiohttp.ClientSession() as session,
         LocalRing(("eu",), settings=settings, ports={"eu": free_port(count=2)}) as ring,
     ):
-        await send(session, ring["eu"], "POST", "/v1/profiles", {"profiles": rows})
+        call, cli = partial(send, session, ring["eu"]), Cli(ring["eu"])
+
+        async def shown():
+            page = await cli.answers("top", "xp", "--group", "country:DE", "--profiles")
+            return names_of(page["entries"])
+
+        await call("POST", "/v1/profiles", {"profiles": rows})
+        await cli.says("board", "define", "xp", "--rule", "sum", "--group", "country")
+        entries = [{"member": member, "add": 1, "groups": {"country": "DE"}} for member in names]
+        await call("POST", "/v1/boards/xp/entries", {"entries": entries})
         await settled(ring)
         await split(ring, "eu", 2)
+        assert await shown() == names
         listed = (await send(session, ring["eu"], "GET", "/v1/profiles"))["profiles"]
         assert [(row["member"], row["name"]) for row in listed] == sorted(names.items())
         async with Redis.from_url(ring["eu"].redis_url) as redis:
@@ -260,3 +271,25 @@ async def test_split_leaves_each_profile_in_its_members_shard_only():
 
                 await eventually(fields, equals=stored)
         assert (await audited(session, ring["eu"].url))["found"] == 0
+
+        backup = (tmp_path / "eu.backup", "--config", ring["eu"].config)
+        await Cli().says("backup", *backup)
+        moved, deleted, *_, renamed = names
+        await cli.says("add", "xp", moved, 1, "--group", "country:FR")
+        await cli.says("profile", "delete", deleted)
+        await cli.says("profile", "set", renamed, "Later")
+        await settled(ring)
+        later = {member: name for member, name in names.items() if member != moved}
+        assert await shown() == later | {deleted: None, renamed: "Later"}
+        await ring.stop("eu")
+        await Cli().says("restore", *backup)
+        await ring.start("eu")
+        await eventually(shown, equals=names, poll_s=0.1)
+        async with AsyncReader(ring["eu"].redis_url) as reader:
+
+            async def read_directly():
+                with suppress(Rebuilding):
+                    page = await reader.top("xp", group="country:DE", profiles=True)
+                    return {row.member: row.profile and row.profile.name for row in page}
+
+            await eventually(read_directly, equals=names)

@@ -13,9 +13,10 @@ import pytest_asyncio
 from agent.entry import rfc3339
 from agent.ranks.client import RankClient
 from agent.ranks.keys import watermark_in
+from agent.ranks.profiles import fetch_profiles, profile_keys
 from cluster.local_ring import rank_servers
 from cluster.local_ring.ring import LocalRing
-from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, members, process_at
+from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, members, process_at, send
 from tests.integration.shards.test_shards import SHARDS
 from tests.waiting import eventually
 
@@ -79,6 +80,30 @@ def expected_rows(scores, times, ties, order):
         (1 + (ordered.index(scores[name]) if ties == "shared" else index), name, scores[name])
         for index, name in enumerate(names)
     ]
+
+
+async def test_profiles_are_read_from_the_hash_of_every_shard(region):
+    names = {members(shard, 1, SHARDS, "named")[0]: f"Name {shard}" for shard in range(SHARDS)}
+    body = {"profiles": [{"member": member, "name": name} for member, name in names.items()]}
+    await send(region.session, region.agent, "POST", "/v1/profiles", body)
+    await region.ok("named", "PUT", {"rule": "sum"})
+    await region.write("named", [{"member": member, "add": 1} for member in [*names, "nameless"]])
+    redis, owners = RankClient(region.agent.redis_url, 5.0, 1), []
+    for shard in range(SHARDS):
+        ((node, _),) = await redis.by_node([shard])
+        owners.append(await node.command("HMGET", profile_keys(shard).watermark, "ring", "region"))
+    fetched = await fetch_profiles(redis, dict(enumerate([name] for name in names)), owners)
+    await redis.close()
+    stored = [
+        (fetched[shard].profiles[0].name, fetched[shard].is_current) for shard in range(SHARDS)
+    ]
+    assert stored == [(name, True) for name in names.values()]
+
+    async def shown():
+        page = await region.ok("named/entries?profiles=true&limit=101")
+        return {row["member"]: row["profile"] and row["profile"]["name"] for row in page["entries"]}
+
+    await eventually(shown, equals=names | {"nameless": None})
 
 
 async def assert_reads(region, board, expected):
