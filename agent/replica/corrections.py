@@ -181,16 +181,11 @@ def _with_offset(
     if abs(offset) > OFFSET_MAX:
         raise OutOfRange("out_of_range", "the current total is too large to correct", field="score")
     correction = correction._replace(offset=offset)
-    if not resolves_discounts(batch.state, board):
-        return correction
+    if DISCOUNTS_MARKER not in board.cells and batch.state.ring.agents_lacking(DISCOUNTS):
+        return correction  # older agents cannot read a baseline
     recorded = correction._replace(baseline=join.counters_seen(owner))
     # Version 0.2 rewrites each of the two separators as a three-byte replacement character.
     return recorded if len(recorded.pack()[2]) + 4 <= BODY_BYTES_MAX else correction
-
-
-def resolves_discounts(state: State, board: Board) -> bool:
-    """Whether to write baselines, and discounts in the current format."""
-    return DISCOUNTS_MARKER in board.cells or not state.ring.agents_lacking(DISCOUNTS)
 
 
 def _later_best(

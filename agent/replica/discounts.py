@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from agent.crdt import discount
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, DISCOUNTS_MARKER, adjustment_in
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, DISCOUNTS_MARKER
 from agent.crdt.cell import Value
 from agent.crdt.total import total_of
 from agent.errors import Malformed, MemberErased
-from agent.replica.corrections import resolves_discounts, write_marker
+from agent.replica.corrections import write_marker
+from agent.replica.features import DISCOUNTS
 from agent.replica.join import Join
 from agent.replica.operation import Discounted, Operation
 from agent.replica.write_batch import WriteBatch
@@ -46,7 +47,8 @@ class Discount(Operation):
             state.ring.agent(self.agent)
         if batch.erased(self.member):
             raise MemberErased
-        outcome, resolves = Discounted({}, []), resolves_discounts(state, board)
+        state.ring.require(DISCOUNTS)  # older agents would subtract overlapping entries twice
+        outcome = Discounted({}, [])
         for space in self.spaces:
             placed, owner = state.catalog.placed(space), (space, self.member)
             if placed is None or state.marks.collects(space):
@@ -57,19 +59,15 @@ class Discount(Operation):
                 if state.ring.agent_of.get(inc) == self.agent
             }
             cells = dict(join.cancellations(owner))
-            writes = _discounts(counters, cells) if resolves else _old_discounts(counters, cells)
+            writes = _discounts(counters, cells)
             amount = _amount(writes, cells)
-            correction = adjustment_in(cells.pop(ADJUSTMENT_SLOT, None))
-            if writes and not resolves and correction and correction.is_correction:
-                outcome.corrected.append(placed.window.id)
-                continue
+            cells.pop(ADJUSTMENT_SLOT, None)
             if amount != _amount(writes, cells):
                 outcome.corrected.append(placed.window.id)
             if amount:
                 outcome.amounts[placed.window.id] = amount
             for slot, value in () if self.preview else writes.items():
-                if resolves:
-                    write_marker(batch, board, DISCOUNTS_MARKER)
+                write_marker(batch, board, DISCOUNTS_MARKER)
                 current = batch.row((*owner, slot))
                 batch.write((*owner, slot), value)
                 join.update_total(batch.rows[*owner, slot], current)
@@ -84,18 +82,6 @@ def _discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[by
         if extended := discount.union(cells.get(slot, _NOTHING), value):
             writes[slot] = extended
     return writes
-
-
-def _old_discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[bytes, Value]:
-    """As `_discounts`, for a ring with older agents: known duplicates are deducted in advance."""
-    slots = {inc: discount.old_discount_slot(inc) for inc in counters}
-    excluded = {ADJUSTMENT_SLOT, *slots.values()}
-    duplicates = [cell for cell in cells.items() if cell[0] not in excluded]
-    amounts = discount.effects([*duplicates, *_discounts(counters, {}).items()])
-    values = {
-        slot: (max(amounts[inc][0], 0), max(amounts[inc][1], 0), b"") for inc, slot in slots.items()
-    }
-    return {slot: value for slot, value in values.items() if value > cells.get(slot, _NOTHING)}
 
 
 def _amount(writes: dict[bytes, Value], cells: dict[bytes, Value]) -> int:

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from cluster.commands.terminal import CommandError
 from tests.compatibility.agent_process import ROOT, Agent, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
 
@@ -50,7 +51,12 @@ def adjust_between_entries(agent, number):
         "member": discounted,
         "agent": agent.api.get("/v1/ring")["agent"],
     }
-    agent.api.send("POST", "/v1/ring/discount", discount)
+    if agent.tree == ROOT:
+        with pytest.raises(CommandError) as rejected:
+            agent.api.send("POST", "/v1/ring/discount", discount)
+        assert rejected.value.document["code"] == "feature_unsupported"
+    else:
+        agent.api.send("POST", "/v1/ring/discount", discount)
     agent.write("points", keyed(corrected, -3), keyed(discounted, 2))
 
 
@@ -106,9 +112,9 @@ def test_mixed_ring_converges_after_a_partition(released_tree, tmp_path):
         us.start()
         ap.start()
 
-        expected = Counter()
-        for number in (1, 2):
-            expected.update({f"corrected-{number}": 97, f"discounted-{number}": 2})
+        expected = Counter(
+            {"corrected-1": 97, "corrected-2": 97, "discounted-1": 9, "discounted-2": 2}
+        )
         for entry in (*entries(1, BACKLOG), *entries(2, BACKLOG), *retried):
             expected[entry["member"]] += entry["add"]
         for agent in ring:

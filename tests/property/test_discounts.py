@@ -17,7 +17,7 @@ from agent.replica.features import DISCOUNTS, FEATURES
 from agent.replica.ring_changes import Announce
 from agent.store.total_fold import add_up
 from tests.property.test_corrections import correct, load, play, projected, score
-from tests.unit.core_agents import DAY_MS, NOW_MS, TODAY, check_equal, meet, three, write
+from tests.unit.core_agents import DAY_MS, NOW_MS, TODAY, check_equal, meet, refusal, three, write
 
 SUM = Definition(rule="sum")
 
@@ -193,12 +193,25 @@ def announce(agents, features):
     meet(*agents)
 
 
-@pytest.mark.parametrize(("upgraded", "outcome"), [("a!b", 10), ("a=70 b+3 a<b a!b", 70)])
-def test_a_mixed_ring_keeps_the_old_formats_until_it_is_upgraded(upgraded, outcome):
+@pytest.mark.parametrize("preview", [False, True])
+def test_a_mixed_ring_rejects_a_discount_until_it_is_upgraded(preview):
     agents = a, _, _ = three(SUM)
     announce(agents, FEATURES - {DISCOUNTS})
-    run(agents, "a+10k b+10k b+1000 a<b a!b b+5 a<b")
-    assert a.cells()[a.space("b", "all"), b"m", discount.old_discount_slot(202)] == (1000, 0, b"")
+    run(agents, SHARED + "c=70")  # a discount in the old format would leave -930
+    assert refusal(a, discount_of(a, "b", preview=preview)).code == "feature_unsupported"
+    announce(agents, FEATURES)
+    run(agents, "a!b")
+    assert (score(a), sliding(a)) == (70, 50)
+
+
+@pytest.mark.parametrize(("upgraded", "outcome"), [("a!b", 10), ("a=70 b+3 a<b a!b", 70)])
+def test_a_discount_from_an_older_agent_is_not_subtracted_again(upgraded, outcome):
+    agents = a, b, _ = three(SUM)
+    announce(agents, FEATURES - {DISCOUNTS})
+    run(agents, "a+10k b+10k b+1000 a<b b+5 a<b")
+    (counter,) = b.of_kind(Kind.UP)
+    slot = discount.old_discount_slot(b.inc)
+    a.take(counter._replace(slot=slot, major=1000, minor=0, inc=2**62, seq=1))
     assert (score(a), agents_ignoring_adjustments(a.state)) == (15, [])
     announce(agents, FEATURES)
     run(agents, upgraded)
@@ -208,15 +221,14 @@ def test_a_mixed_ring_keeps_the_old_formats_until_it_is_upgraded(upgraded, outco
     assert agents_ignoring_adjustments(a.state) == ["c"]
 
 
-@pytest.mark.parametrize(("features", "slid"), [(FEATURES, 50), (FEATURES - {DISCOUNTS}, 1050)])
-def test_a_correction_from_a_mixed_ring_keeps_its_score(features, slid):
+def test_a_correction_from_a_mixed_ring_keeps_its_score():
     agents = a, _, _ = three(SUM)
     announce(agents, FEATURES - {DISCOUNTS})
     run(agents, SHARED + "a=70")
     assert adjustment_in(a.of_kind(Kind.ADJUSTMENT)[0].value).baseline is None
-    announce(agents, features)
+    announce(agents, FEATURES)
     (outcome,) = a.must(discount_of(a, "b"))
-    assert (outcome.amounts, outcome.corrected, score(a), sliding(a)) == ({}, ["all"], 70, slid)
+    assert (outcome.amounts, outcome.corrected, score(a), sliding(a)) == ({}, ["all"], 70, 50)
 
 
 def test_a_baseline_that_does_not_fit_is_omitted():
