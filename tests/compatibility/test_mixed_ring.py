@@ -154,3 +154,28 @@ def test_final_with_an_empty_shard_keeps_its_hash_while_the_clock_is_unconfirmed
     with upgraded as agent:
         agent.start()
         wait_for(lambda: agent.api.get(final)["certificate"]["hash"], stored)
+
+
+def test_the_release_opens_data_that_uses_no_new_feature(tmp_path, released_tree):
+    """Follows "Roll back" in docs/operations/upgrade.md, and then upgrades again."""
+    with Agent(tmp_path, "eu", MONDAY, shards=2) as agent:
+        agent.start()
+        agent.set_clock(MONDAY)
+        agent.api.send("PUT", "/v1/boards/points", BOARD)
+        agent.write("points", *(keyed(name, 5) for name in ("ann", "bob", "banned", "erased")))
+        agent.api.send("PUT", "/v1/boards/points/entries/bob", {"score": 70, "reason": "lost"})
+        agent.api.send("PUT", "/v1/bans/banned", {"reason": "bot"})
+        agent.api.send("DELETE", "/v1/members/erased")
+        wait_for(lambda: agent.api.get("/v1/members/erased")["purged"])
+        agent.set_clock(TUESDAY)
+        wait_for(lambda: agent.api.get(f"{FINAL}/ann")["rank"], 2)
+        stored = agent.api.get(FINAL)["certificate"]["hash"]
+
+    for tree, score in ((released_tree, 5), (ROOT, 6)):
+        with Agent(tmp_path, "eu", TUESDAY, tree, shards=2) as agent:
+            agent.start()
+            agent.set_clock(TUESDAY)
+            wait_for(lambda a=agent: a.scores("points"), {"ann": score, "bob": 70})
+            wait_for(lambda a=agent: a.api.get(FINAL)["certificate"]["hash"], stored)
+            assert alarms(agent) == []
+            agent.write("points", {"member": "ann", "add": 1})
