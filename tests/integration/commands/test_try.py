@@ -113,6 +113,18 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
     assert done.stdout.endswith(" 120\n"), done.stderr
 
 
+def check_readme_screen(eu: str, us: str, folder: Path) -> None:
+    (example,) = fences(sections(page("README.md"), 2)["A game screen in one request"])
+    code = example.body.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
+    command = [sys.executable, "-c", code]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert re.fullmatch(
+        r"(\d \w+ \w+ \d+ gold\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
+        r"division: \d of 6 \w+\nyesterday: \d+ of 24 \w+\n",
+        done.stdout,
+    ), done.stdout + done.stderr
+
+
 def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None:
     with Terminal(tmp_path) as terminal:
         text = terminal.until("Ctrl-C stops both regions and removes their files.")
@@ -133,6 +145,7 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         assert "Finn Lindqvist" in shell(f"{export}; {country}", "Ada Okafor")
         assert " of 6" in shell(f"{export}; {division}", "league:major/")
         assert shell(f"{export}; {rewards}", "Ada Okafor").count("gold") == 3
+        check_readme_screen(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)
