@@ -224,7 +224,7 @@ class MaterialisedWindows:
         if not window.placed.computed:
             if not ours:
                 self.rebuild_queue.begin(window, served=True)
-            if meta.get(GROUPS, "") != layout_of(window.placed.definition):
+            if meta.get(GROUPS, "") != layout_of(window.placed.definition.groups):
                 self._regroup(window, change)
             return
         as_of = as_of_in(meta[AS_OF]) if AS_OF in meta else None
@@ -277,7 +277,7 @@ class MaterialisedWindows:
         """Rebuild the group index after the groupings changed; other ranks are still served."""
         for key in index_keys(window.key):
             change.unlink(key)
-        layout = layout_of(window.placed.definition)
+        layout = layout_of(window.placed.definition.groups)
         is_filling = self.rebuild_queue.restart(window, change)
         window.regrouping = is_filling or (window.stored and bool(layout))
         if window.served:
@@ -325,12 +325,15 @@ class MaterialisedWindows:
             and window.placed.encoding.b == placed.encoding.b
             and fits(meta_of(window.placed), placed)
         ):
-            expired_ms, layout = window.placed.expires_ms, layout_of(window.placed.definition)
+            expired_ms, layout = (
+                window.placed.expires_ms,
+                layout_of(window.placed.definition.groups),
+            )
             window.placed = placed
             window.stored = window.stored or stored
             if window.filling is not None:
                 window.filling.placed = placed
-            if layout != layout_of(placed.definition):
+            if layout != layout_of(placed.definition.groups):
                 self._regroup(window, change)
             if placed.expires_ms != expired_ms:
                 window.expire(change, self.clock)

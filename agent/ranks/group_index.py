@@ -24,7 +24,7 @@ from collections.abc import Sequence
 from typing import Literal, TypeAlias
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.definition import Definition
+from agent.boards.groupings import Grouping
 from agent.limits import GROUPINGS_MAX
 
 GROUPS = "groups"
@@ -46,15 +46,14 @@ def index_keys(set_key: str) -> tuple[str, str]:
     return set_key + INDEX_SUFFIXES[0], set_key + INDEX_SUFFIXES[1]
 
 
-def layout_of(definition: Definition) -> str:
+def layout_of(groupings: Sequence[Grouping] | None) -> str:
     """The groupings in the order of their IDs, such as `country,league/`; `/` marks divisions."""
-    groupings = definition.groups or ()
-    return ",".join(each.name if each.size is None else f"{each.name}/" for each in groupings)
+    return ",".join(each.name if each.size is None else f"{each.name}/" for each in groupings or ())
 
 
 def index_meta(placed: BoardWindow) -> dict[str, str]:
     """The meta fields of a group index. `group_b` is the declared `b`, which sort keys use."""
-    return {GROUPS: layout_of(placed.definition), "group_b": str(placed.encoding.b)}
+    return {GROUPS: layout_of(placed.definition.groups), "group_b": str(placed.encoding.b)}
 
 
 def group_name(grouping: str, value: bytes) -> bytes:

@@ -1,20 +1,32 @@
 """Rank reads within groups, over all shards, from the index that group_index.py describes.
 
-The steps run in ranks.lua, so they get the same checks of watermarks and metas as other reads.
+The steps run through `Ranks` and ranks.lua, so they are coalesced and checked like other reads.
 Concurrent reads of one window share a script call, whatever their groups.
+
+A step's subject is (layout, position, name, member, key). By its kind, each shard returns:
+
+    group_range    a slice of the group `name`, which skips `above` rows and has up to `below`
+    group_around   a slice with `above` rows before the anchor and `below` after it
+    group_rank     how many rows outrank the anchor
+    group_list     up to `below` groups that start with `name` and follow the value `member`
+
+The anchor is the row with `key` and `member`, or without a key the member's own row in the grouping
+at `position`, which counts from 1. A shard's part is (shard, name, key, size of the group, first,
+better, elements), where the last three are as in a `Slice`. For group_range, the subject ends with
+the index of the page's first row in the merged slices.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
+from functools import lru_cache, partial
+from typing import Any, NamedTuple, TypeVar
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.groupings import GroupChoice, Grouping
-from agent.errors import Malformed, Unavailable
-from agent.ranks.coalesce import Coalescer
+from agent.boards.groupings import Grouping, parse_group
+from agent.errors import Unavailable
 from agent.ranks.group_index import (
     ID_BYTES,
     SORT_KEY_BYTES,
@@ -23,51 +35,82 @@ from agent.ranks.group_index import (
     layout_of,
     sort_key,
 )
-from agent.ranks.keys import least_as_of
 from agent.ranks.merge import Merged, Slice
-from agent.ranks.reads import QUERIES_MAX, ROWS_MAX, SEARCH_ROWS, Cursor, Ranked, View
-from agent.ranks.sorted_sets import NO_SHARD, Reading, SortedSets, Step
+from agent.ranks.reads import ROWS_MAX, Cursor, Decoder, Ranked, Ranks, View
+from agent.ranks.sorted_sets import NO_SHARD, Reading, Step
 from agent.shards import shard_of
 
 # Reads wait this long for the index of a new grouping, which is enough for a small window.
 INDEX_TRIES, INDEX_RETRY_S = 20, 0.05
 _MEMBER_AT = ID_BYTES + SORT_KEY_BYTES
+Result = TypeVar("Result")
 
 
-class _Subject(NamedTuple):
-    """The subject of a step for group_ranks.lua. By the step's kind, each shard returns:
+class _NoIndex(Exception):
+    """A shard's group index is missing or has another layout."""
 
-    group_range: a slice of the group `name`, which skips `above` rows and has up to `below`.
-    group_around: a slice with `above` rows before the anchor and `below` after it.
-    group_rank: how many rows outrank the anchor.
-    group_list: up to `below` groups that start with `name` and follow the value `member`.
 
-    The anchor is the row with `key` and `member`, or without a key the member's own row in the
-    grouping at `position`, which counts from 1.
+class Selection(NamedTuple):
+    """A grouping's place in the index, and the name of one of its groups.
+
+    Without a name, it selects the group of the requested member.
     """
 
     layout: str
     position: int
-    name: bytes = b""
-    member: bytes = b""
-    key: bytes = b""
-
-
-class _Part(NamedTuple):
-    """One shard's share of a group; `first`, `better` and `elements` are as in a `Slice`."""
-
-    shard: int
     name: bytes
-    key: bytes
-    size: int
-    first: int
-    better: int
-    elements: list[bytes]
 
 
-class _Result(NamedTuple):
-    reading: Reading
-    parts: list[Any]
+@lru_cache(4_096)
+def selection_of(
+    groupings: tuple[Grouping, ...] | None, group: str, needs_value: bool
+) -> Selection:
+    """Resolve the `group` of a request; raises as `parse_group`."""
+    grouping, value = parse_group(groupings, group, needs_value=needs_value)
+    position = (groupings or ()).index(grouping) + 1
+    return Selection(layout_of(groupings), position, group_name(grouping.name, value or b""))
+
+
+class WithinGroup:
+    """The reads of `Ranks`, within one group. Pages need a selection with a name."""
+
+    __slots__ = ("_ranks", "_selection")
+
+    def __init__(self, ranks: Ranks, selection: Selection) -> None:
+        self._ranks = ranks
+        self._selection = selection
+
+    async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
+        """At most `limit` members after the best `offset`, best first."""
+        skipped = self._ranks.skippable(offset, limit)
+        subject = (*self._selection, b"", b"", offset - skipped)
+        step = Step("group_range", NO_SHARD, subject, skipped, offset + limit - skipped)
+        return await self._run(placed, step)
+
+    async def page_from(self, placed: BoardWindow, cursor: Cursor, limit: int) -> View:
+        """At most `limit` members after a row, or before it; best first in both cases."""
+        subject = (*self._selection, cursor.member, sort_key(cursor.composite))
+        above, below = (limit, 0) if cursor.backward else (0, limit)
+        return await self._run(placed, Step("group_around", NO_SHARD, subject, above, below))
+
+    async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
+        """A member in its own group, with up to `neighbors` others on each side.
+
+        If the selection has a name, a member of another group is not ranked.
+        """
+        name, selection = member.encode(), self._selection
+        home = shard_of(name, len(self._ranks.sets.shards))
+        kind = "group_around" if neighbors else "group_rank"
+        step = Step(kind, home, (*selection, name, b""), neighbors, neighbors)
+        view = await self._run(placed, step)
+        return await self.page(placed, 0, 0) if selection.name and not view.member else view
+
+    async def about(self, placed: BoardWindow, member: str) -> View:
+        """A member without neighbors. Ranks within groups are never estimated."""
+        return await self.member(placed, member, 0)
+
+    def _run(self, placed: BoardWindow, step: Step) -> Awaitable[View]:
+        return _when_indexed(placed, partial(self._ranks.run, placed, step, _GROUPS))
 
 
 class GroupSizes(NamedTuple):
@@ -78,190 +121,103 @@ class GroupSizes(NamedTuple):
     view: View
 
 
-class GroupRanks:
-    """Runs the steps of group reads. See `SortedSets` for the errors.
+async def group_sizes(
+    ranks: Ranks, placed: BoardWindow, grouping: Grouping, after: bytes, limit: int
+) -> GroupSizes:
+    """The next `limit` groups by value, without those that have no ranked member."""
+    prefix, shards = f"{grouping.name}:".encode(), ranks.sets.shards
+    subject = layout_of(placed.definition.groups), 0, prefix, after, b""
+    step = Step("group_list", NO_SHARD, subject, 0, limit + 1)
 
-    offset_max: with several shards, the last position that a page by offset can include.
-    """
+    async def read() -> Reading:
+        split = 2 * len(shards) * limit > ROWS_MAX
+        reading = await ranks.sets.read(placed, [step], shards, split=split)
+        if not all(reading.results[0]):
+            raise _NoIndex
+        return reading
 
-    def __init__(self, sets: SortedSets, offset_max: int) -> None:
-        self.offset_max = offset_max
-        self.sets = sets
-        self._coalescer: Coalescer[object, tuple[BoardWindow, Step], _Result]
-        self._coalescer = Coalescer(self._answer, QUERIES_MAX)
+    reading, totals = await _when_indexed(placed, read), Counter[bytes]()
+    for name, size in reading.results[0]:
+        totals[name.removeprefix(prefix)] += size
+    page = sorted(totals.items())[:limit]
+    last = page[-1][0] if len(totals) > limit else None
+    view = View((), reading.total, reading.lsn, reading.as_of)
+    return GroupSizes([each for each in page if each[1]], last, view)
 
-    async def sizes(
-        self, placed: BoardWindow, grouping: Grouping, after: bytes, limit: int
-    ) -> GroupSizes:
-        """The next `limit` groups by value, without those that have no ranked member."""
-        prefix = f"{grouping.name}:".encode()
-        subject = _subject(placed, grouping)._replace(name=prefix, member=after)
-        reading, parts = await self.run(placed, Step("group_list", NO_SHARD, subject, 0, limit + 1))
-        totals = Counter[bytes]()
-        for name, size in parts:
-            totals[name.removeprefix(prefix)] += size
-        page = sorted(totals.items())[:limit]
-        last = page[-1][0] if len(totals) > limit else None
-        view = View((), reading.total, reading.lsn, reading.as_of)
-        return GroupSizes([each for each in page if each[1]], last, view)
 
-    async def run(self, placed: BoardWindow, step: Step) -> _Result:
-        """Run a step together with the concurrent ones of its window."""
-        for _ in range(INDEX_TRIES):
-            result = await self._coalescer.ask((id(placed.board), placed.window), (placed, step))
-            if all(result.parts):
-                return result
+async def _when_indexed(placed: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
+    for _ in range(INDEX_TRIES):
+        try:
+            return await read()
+        except _NoIndex:
             await asyncio.sleep(INDEX_RETRY_S)
-        raise Unavailable(
-            "rebuilding",
-            f"the groups of window {placed.window.id!r} of board {placed.board.name!r} are being"
-            " rebuilt",
-            hint="writes are still accepted; retry shortly, or see GET /v1/ring for progress",
-        )
-
-    async def _answer(
-        self, _: object, requests: Sequence[tuple[BoardWindow, Step]]
-    ) -> list[_Result]:
-        """Run the distinct steps in batches that do not block Redis for long."""
-        placed, results = requests[0][0], dict[Step, _Result]()
-        batch, batch_rows = list[Step](), 0
-        for step in dict.fromkeys(step for _, step in requests):
-            rows = len(self.sets.shards) * (SEARCH_ROWS + 2 * step.below)
-            rows += len(self.sets.shards) * step.above * (step.kind == "group_around")
-            if batch and batch_rows + rows > ROWS_MAX:
-                results |= await self._read(placed, batch, batch_rows)
-                batch, batch_rows = [], 0
-            batch.append(step)
-            batch_rows += rows
-        results |= await self._read(placed, batch, batch_rows)
-        return [results[step] for _, step in requests]
-
-    async def _read(
-        self, placed: BoardWindow, steps: Sequence[Step], rows: int
-    ) -> dict[Step, _Result]:
-        reading = await self.sets.read(placed, steps, self.sets.shards, split=rows > ROWS_MAX)
-        if reading.is_split:
-            reading = await self._read_other_shards(placed, steps, reading)
-        return {
-            step: _Result(reading, parts)
-            for step, parts in zip(steps, reading.results, strict=True)
-        }
-
-    async def _read_other_shards(
-        self, placed: BoardWindow, steps: Sequence[Step], first: Reading
-    ) -> Reading:
-        """Second round of a split read: locate in all shards the members found in their own."""
-        anchored = {}
-        for index, (step, parts) in enumerate(zip(steps, first.results, strict=True)):
-            if step.home != NO_SHARD and parts and parts[0]:
-                own = _Part(*parts[0])
-                subject = step.subject._replace(name=own.name, key=own.key)
-                anchored[index] = step._replace(subject=subject, score=0)  # sent to every shard
-        if not anchored:
-            return first
-        second = await self.sets.read(placed, [*anchored.values()], self.sets.shards, split=True)
-        for index, parts in zip(anchored, second.results, strict=True):
-            first.results[index] += parts
-        return first._replace(as_of=least_as_of(first.as_of, second.as_of))
+    raise Unavailable(
+        "rebuilding",
+        f"the groups of window {placed.window.id!r} of board {placed.board.name!r} are being"
+        " rebuilt",
+        hint="writes are still accepted; retry shortly, or see GET /v1/ring for progress",
+    )
 
 
-class WithinGroup:
-    """The reads of `Ranks`, within one group. Pages need a choice with a value."""
-
-    def __init__(self, ranks: GroupRanks, choice: GroupChoice) -> None:
-        self._ranks = ranks
-        self._grouping = choice.grouping
-        self._name = group_name(choice.grouping.name, choice.value or b"")
-
-    async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
-        """At most `limit` members after the best `offset`, best first."""
-        # With several shards, any one of them may hold all rows up to the end of the page.
-        skipped = offset if len(self._ranks.sets.shards) == 1 else 0
-        if offset + limit - skipped > self._ranks.offset_max:
-            raise Malformed(
-                f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
-                f" {self._ranks.offset_max}",
-                hint="to page further, pass `next` from the previous page as `cursor`",
-            )
-        subject = _subject(placed, self._grouping)._replace(name=self._name)
-        step = Step("group_range", NO_SHARD, subject, skipped, offset + limit - skipped)
-        reading, parts = await self._run(placed, step)
-        merged, start = _merge(reading, parts), offset - skipped
-        return _view(reading, parts, self._name, merged, start, start + limit)
-
-    async def page_from(self, placed: BoardWindow, cursor: Cursor, limit: int) -> View:
-        """At most `limit` members after a row, or before it; best first in both cases."""
-        subject = _subject(placed, self._grouping)._replace(
-            name=self._name, member=cursor.member, key=sort_key(cursor.composite)
-        )
-        above, below = (limit, 0) if cursor.backward else (0, limit)
-        step = Step("group_around", NO_SHARD, subject, above, below)
-        reading, parts = await self._run(placed, step)
+def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
+    if not all(parts):
+        raise _NoIndex
+    name, member, key = step.subject[2:5]
+    if step.kind == "group_range":
+        return _page(reading, parts, name, _merge(reading, parts), step.subject[5], step.below)
+    if key:  # a cursor, whose row is not shown
         merged = _merge(reading, parts)
-        anchor, following = merged.locate(cursor.composite, cursor.member)
-        start = max(0, anchor - limit) if cursor.backward else following
-        end = anchor if cursor.backward else following + limit
-        return _view(reading, parts, self._name, merged, start, end)
-
-    async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
-        """A member in its own group, with up to `neighbors` others on each side.
-
-        If the choice has a value, a member of another group is not ranked.
-        """
-        name = member.encode()
-        home = shard_of(name, len(self._ranks.sets.shards))
-        subject = _subject(placed, self._grouping)._replace(member=name)
-        kind = "group_around" if neighbors else "group_rank"
-        reading, parts = await self._run(placed, Step(kind, home, subject, neighbors, neighbors))
-        if not parts or self._name not in (b"", parts[0].name):
-            if self._name:
-                return await self.page(placed, 0, 0)
-            return View((), 0, reading.lsn, reading.as_of)
-        group, composite = parts[0].name, composite_in(parts[0].key)
-        if not neighbors:
-            ahead, total = sum([each.first for each in parts]), sum([each.size for each in parts])
-            row, text = _ranked(reading, ahead + 1, composite, name), group.decode(errors="replace")
-            return View((row,), total, reading.lsn, reading.as_of, ahead, row, group=text)
-        merged = _merge(reading, parts)
-        anchor, following = merged.locate(composite, name)
-        if anchor == following:
-            raise Unavailable("rebuilding", "the group index in Redis is corrupt")
-        start = max(0, anchor - neighbors)
-        view = _view(reading, parts, group, merged, start, following + neighbors)
-        return view._replace(member=view.entries[anchor - start])
-
-    async def about(self, placed: BoardWindow, member: str) -> View:
-        """A member without neighbors. Ranks within groups are never estimated."""
-        return await self.member(placed, member, 0)
-
-    async def _run(self, placed: BoardWindow, step: Step) -> tuple[Reading, list[_Part]]:
-        reading, parts = await self._ranks.run(placed, step)
-        return reading, [*map(_Part._make, parts)]
+        anchor, following = merged.locate(composite_in(key), member)
+        if step.above:
+            return _page(reading, parts, name, merged, max(0, anchor - step.above), anchor)
+        return _page(reading, parts, name, merged, following, following + step.below)
+    if not parts or (name and name != parts[0][1]):
+        return View((), 0, reading.lsn, reading.as_of)
+    _, name, key, total, ahead, _, _ = parts[0]
+    if step.kind == "group_rank":
+        for part in parts[1:]:
+            total, ahead = total + part[3], ahead + part[4]
+        row = _ranked(reading, ahead + 1, composite_in(key), member)
+        group = name.decode(errors="replace")
+        return View((row,), total, reading.lsn, reading.as_of, ahead, row, True, group)
+    merged = _merge(reading, parts)
+    anchor, following = merged.locate(composite_in(key), member)
+    if anchor == following:
+        raise Unavailable("rebuilding", "the group index in Redis is corrupt")
+    start = max(0, anchor - step.above)
+    view = _page(reading, parts, name, merged, start, following + step.below)
+    return view._replace(member=view.entries[anchor - start])
 
 
-def _subject(placed: BoardWindow, grouping: Grouping) -> _Subject:
-    definition = placed.definition
-    return _Subject(layout_of(definition), (definition.groups or ()).index(grouping) + 1)
+def _anchored(_reading: Reading, step: Step, parts: Sequence[Any]) -> Step:
+    if not parts[0]:
+        raise _NoIndex
+    layout, position, _, member, _ = step.subject
+    name, key = parts[0][1:3]
+    return step._replace(subject=(layout, position, name, member, key), score=0)  # to every shard
 
 
-def _merge(reading: Reading, parts: Sequence[_Part]) -> Merged:
+_GROUPS = Decoder(_view, _anchored)
+
+
+def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
     slices = []
-    for part in parts:
+    for shard, _, _, _, first, better, elements in parts:
         rows = [
-            (composite_in(element[ID_BYTES:_MEMBER_AT]), element[_MEMBER_AT:], part.shard)
-            for element in part.elements
+            (composite_in(element[ID_BYTES:_MEMBER_AT]), element[_MEMBER_AT:], shard)
+            for element in elements
         ]
-        slices.append(Slice(part.first, part.better, rows))
+        slices.append(Slice(first, better, rows))
     return Merged(slices, low=reading.declared.low)
 
 
-def _view(
-    reading: Reading, parts: Sequence[_Part], group: bytes, merged: Merged, start: int, end: int
+def _page(
+    reading: Reading, parts: Sequence[Any], group: bytes, merged: Merged, start: int, end: int
 ) -> View:
     ranks = merged.ranks(start, end, shared=reading.declared.ties == "shared")
     rows = zip(ranks, merged.rows[start:end], strict=True)
     entries = tuple(_ranked(reading, rank, row[0], row[1]) for rank, row in rows)
-    total, text = sum(part.size for part in parts), group.decode(errors="replace")
+    total, text = sum(part[3] for part in parts), group.decode(errors="replace")
     return View(entries, total, reading.lsn, reading.as_of, merged.first + start, group=text)
 
 

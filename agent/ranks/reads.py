@@ -7,13 +7,14 @@ defined now, the read fails.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import repeat
 from typing import Any, NamedTuple
 
 from agent.boards.catalog import BoardWindow
 from agent.config import Config
-from agent.errors import Unavailable
+from agent.errors import Malformed, Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import least_as_of
@@ -25,7 +26,9 @@ from agent.store.readers import Readers
 QUERIES_MAX = 256  # in one call, during which Redis serves no other client
 ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
 SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
+OFFSET_MAX = 10_000  # of a page on a sharded ring: each shard returns all rows up to there
 AMONG_MAX = 5_000  # members of one call; Lua's `unpack` takes 8,000
+_AROUND = ("around", "group_around")
 
 
 class Ranked(NamedTuple):
@@ -75,6 +78,20 @@ class Cursor(NamedTuple):
     backward: bool
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class Decoder:
+    """Interprets the parts that one family of steps returns.
+
+    anchored: for a split read, the step that locates a member, found in its shard, in the others.
+    """
+
+    view: Callable[[Reading, Step, Sequence[Any]], View]
+    anchored: Callable[[Reading, Step, Sequence[Any]], Step]
+
+
+_Subject = tuple[int, object, Decoder]  # the board's ID, the window, and the family of steps
+
+
 class Ranks:
     """Reads ranks from Redis. See `SortedSets` for the arguments and errors.
 
@@ -90,29 +107,44 @@ class Ranks:
         replica: RankClient | None = None,
     ) -> None:
         self.sets = SortedSets(config, client, readers, projector, replica)
-        self._coalescer: Coalescer[object, tuple[BoardWindow, Step], View]
+        self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
         self._coalescer = Coalescer(self._answer, QUERIES_MAX)
         self.is_quiet = True
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
         """At most `limit` members after the best `offset`, best first."""
-        # With several shards, any one of them may hold all rows up to the end of the page.
-        skipped = offset if len(self.sets.shards) == 1 else 0
+        skipped = self.skippable(offset, limit)
         start = offset - skipped
-        return await self._ask(
+        return await self.run(
             placed, Step("range", NO_SHARD, start, skipped, limit and start + limit)
         )
+
+    def skippable(self, offset: int, limit: int) -> int:
+        """How many rows each shard can skip for a page.
+
+        Raises:
+            Malformed: the page is too deep for a sharded ring.
+        """
+        if len(self.sets.shards) == 1:
+            return offset
+        if offset + limit > OFFSET_MAX:
+            raise Malformed(
+                f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
+                f" {OFFSET_MAX}",
+                hint="to page further, pass `next` from the previous page as `cursor`",
+            )
+        return 0  # any shard may hold all rows up to the end of the page
 
     async def page_from(self, placed: BoardWindow, cursor: Cursor, limit: int) -> View:
         """At most `limit` members after a row, or before it; best first in both cases."""
         above, below = (limit, 0) if cursor.backward else (0, limit)
         step = Step("around", NO_SHARD, cursor.member, above, below)
-        return await self._ask(placed, step.at(cursor.composite, placed.encoding))
+        return await self.run(placed, step.at(cursor.composite, placed.encoding))
 
     async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
         """A member, with up to `neighbors` others on each side. `member` is not empty."""
         kind = "around" if neighbors else "rank"
-        return await self._ask(placed, self._member_step(kind, member, neighbors))
+        return await self.run(placed, self._member_step(kind, member, neighbors))
 
     async def about(self, placed: BoardWindow, member: str) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
@@ -120,7 +152,8 @@ class Ranks:
 
     async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
         """Several members without neighbors."""
-        return await self._views(placed, [self._member_step("rank", each) for each in members])
+        steps = [self._member_step("rank", each) for each in members]
+        return await self._views(placed, steps, _WHOLE)
 
     async def among(self, placed: BoardWindow, members: Sequence[bytes]) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
@@ -164,35 +197,40 @@ class Ranks:
         name = member.encode()
         return Step(kind, shard_of(name, len(self.sets.shards)), name, neighbors, neighbors)
 
-    def _ask(self, placed: BoardWindow, step: Step) -> Awaitable[View]:
+    def run(
+        self, placed: BoardWindow, step: Step, decoder: Decoder | None = None
+    ) -> Awaitable[View]:
+        """Run a step together with the concurrent ones of its window and decoder."""
         # The waiting requests keep the board alive, so its ID identifies the definition.
-        subject = id(placed.board), placed.window
+        subject = id(placed.board), placed.window, decoder or _WHOLE
         return self._coalescer.ask(subject, (placed, step), alone=self.is_quiet)
 
     def _answer(
-        self, _: object, requests: Sequence[tuple[BoardWindow, Step]]
+        self, subject: _Subject, requests: Sequence[tuple[BoardWindow, Step]]
     ) -> Awaitable[list[View]]:
         self.is_quiet = len(requests) == 1
-        return self._views(requests[0][0], [step for _, step in requests])
+        return self._views(requests[0][0], [step for _, step in requests], subject[2])
 
-    async def _views(self, placed: BoardWindow, steps: Sequence[Step]) -> list[View]:
+    async def _views(
+        self, placed: BoardWindow, steps: Sequence[Step], decoder: Decoder
+    ) -> list[View]:
         """Run the distinct steps in batches that do not block Redis for long."""
         views: dict[Step, View] = {}
         shards = self.sets.shards
         for batch, rows in _batches(steps, len(shards)):
             reading = await self.sets.read(placed, batch, shards, split=rows > ROWS_MAX)
             if reading.is_split:
-                reading = await self._read_other_shards(placed, batch, reading)
+                reading = await self._read_other_shards(placed, batch, reading, decoder)
             for step, parts in zip(batch, reading.results, strict=True):
-                views[step] = _view(reading, step, parts)
+                views[step] = decoder.view(reading, step, parts)
         return [views[step] for step in steps]
 
     async def _read_other_shards(
-        self, placed: BoardWindow, steps: Sequence[Step], first: Reading
+        self, placed: BoardWindow, steps: Sequence[Step], first: Reading, decoder: Decoder
     ) -> Reading:
         """Second round of a split read: locate in all shards the members found in their own."""
         anchored = {
-            index: step.at(first.composite(step.home, parts[0][0]), placed.encoding)
+            index: decoder.anchored(first, step, parts)
             for index, (step, parts) in enumerate(zip(steps, first.results, strict=True))
             if parts and step.home != NO_SHARD and step.kind != "local_rank"
         }
@@ -216,7 +254,7 @@ def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], i
     batch: list[Step] = []
     batch_rows = 0
     for step in dict.fromkeys(steps):
-        rows = shards * (SEARCH_ROWS + step.below + (step.above if step.kind == "around" else 0))
+        rows = shards * (SEARCH_ROWS + step.below + (step.above if step.kind in _AROUND else 0))
         if batch and batch_rows + rows > ROWS_MAX:
             yield batch, batch_rows
             batch, batch_rows = [], 0
@@ -246,6 +284,13 @@ def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
     merged = _merge(reading, [each for part in parts for each in part[2]])
     anchor, following = merged.locate(composite, step.subject)
     return _page(reading, merged, max(0, anchor - step.above), following + step.below, anchor)
+
+
+def _anchored(reading: Reading, step: Step, parts: Sequence[Any]) -> Step:
+    return step.at(reading.composite(step.home, parts[0][0]), reading.declared)
+
+
+_WHOLE = Decoder(_view, _anchored)
 
 
 def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:

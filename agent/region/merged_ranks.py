@@ -1,4 +1,4 @@
-"""What rank reads need only with shards: estimates, an offset limit and calls to other shards."""
+"""What rank reads need only with shards: estimates and calls to other shards."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Any, NamedTuple, TypeAlias
 from cachetools import TTLCache
 
 from agent.boards.catalog import BoardWindow
-from agent.errors import Malformed
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.histogram import (
     EXACT_RANKS,
@@ -21,7 +20,6 @@ from agent.ranks.reads import QUERIES_MAX, Ranked, Ranks, View
 from agent.ranks.sorted_sets import Step
 from agent.region.shard_client import ShardCall, Shards
 
-OFFSET_MAX = 10_000  # of a page: each shard gives all members up to there
 HISTOGRAMS_MAX, HISTOGRAM_S = 100, 4.0  # windows, and how long theirs are used
 
 
@@ -59,19 +57,9 @@ class MergedRanks(Ranks):
             self._sample, QUERIES_MAX
         )
 
-    async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
-        """As `Ranks.page`, up to OFFSET_MAX."""
-        if offset + limit > OFFSET_MAX:
-            raise Malformed(
-                f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
-                f" {OFFSET_MAX}",
-                hint="to page further, pass `next` from the previous page as `cursor`",
-            )
-        return await super().page(placed, offset, limit)
-
     async def about(self, placed: BoardWindow, member: str) -> View:
         """A member's rank: an estimate where that is within 1%, otherwise exact."""
-        view = await self._ask(placed, self._member_step("local_rank", member))
+        view = await self.run(placed, self._member_step("local_rank", member))
         row, window = view.member, about(placed)
         if row is None:
             return view

@@ -13,11 +13,10 @@ from agent.boards.groupings import (
     DIVISION_BYTES_MAX,
     find_grouping,
     group_text,
-    parse_group,
     value_bytes,
 )
 from agent.limits import PAGE_DEFAULT
-from agent.ranks.group_ranks import WithinGroup
+from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
 from agent.ranks.reads import Ranks, View
 from agent.region.overload import Reads
 from agent.service.answers import RankedEntry, WindowAnswer, about
@@ -31,8 +30,7 @@ def ranks_within(
     """The ranks that a request's `group` selects; without one, those of the whole window."""
     if group is None:
         return services.ranks
-    choice = parse_group(placed.definition.groups, group, needs_value=is_page)
-    return WithinGroup(services.group_ranks, choice)
+    return WithinGroup(services.ranks, selection_of(placed.definition.groups, group, is_page))
 
 
 def add_bands(placed: BoardWindow, view: View, entries: Iterable[RankedEntry]) -> None:
@@ -86,7 +84,9 @@ async def list_groups(context: Context, request: ListGroups) -> GroupsAnswer:
     grouping = find_grouping(placed.definition.groups, request.grouping, "grouping")
     after = value_bytes(request.cursor, "cursor", DIVISION_BYTES_MAX) if request.cursor else b""
     async with services.room_for(request.limit):
-        sizes, last, view = await services.group_ranks.sizes(placed, grouping, after, request.limit)
+        sizes, last, view = await group_sizes(
+            services.ranks, placed, grouping, after, request.limit
+        )
     groups = []
     for value, size in sizes:
         text = value.decode(errors="replace")

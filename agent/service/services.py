@@ -13,9 +13,7 @@ from prometheus_client import CollectorRegistry
 from agent.finals.certifier import Certifier
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
-from agent.ranks.group_ranks import GroupRanks
 from agent.region.counts import SAMPLES_MAX, Sample
-from agent.region.merged_ranks import OFFSET_MAX
 from agent.region.profiles import ProfileLookup
 from agent.region.region import Region
 from agent.repair.audit import Auditor
@@ -52,7 +50,6 @@ class Services(Region):
         default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
     )
     tokens: TokenStore = field(init=False)
-    group_ranks: GroupRanks = field(init=False)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)
 
@@ -60,7 +57,6 @@ class Services(Region):
         """Create the services that follow from the others."""
         Region.__post_init__(self)
         object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
-        object.__setattr__(self, "group_ranks", GroupRanks(self.ranks.sets, OFFSET_MAX))
 
     def process_state(self, kind: type[StateT]) -> StateT:
         """This agent's one instance of an action's private state, such as a cache."""

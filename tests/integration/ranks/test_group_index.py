@@ -1,19 +1,20 @@
 """The group index follows entries, bans, erasures and definitions, and heals like the ranks."""
 
+import asyncio
 from collections import defaultdict
 from contextlib import suppress
 from random import Random
 
 import pytest
 
-from agent.boards.groupings import Grouping, parse_group
+from agent.boards.groupings import Grouping
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.ranks import group_ranks
 from agent.ranks.client import ACL_RULES
 from agent.ranks.group_index import index_keys, sort_key
-from agent.ranks.group_ranks import GroupRanks, WithinGroup
+from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
 from agent.repair.redis_compare import WindowComparer, compare_keys
 from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.corrections import Correct
@@ -27,12 +28,12 @@ INDEX, MEMBERS = index_keys(SET)
 
 async def shown(agent):
     """Every listed group's scores; None while the index cannot be read."""
-    placed, ranks, groups = agent.placed("b"), GroupRanks(agent.ranks.sets, 10_000), {}
+    placed, ranks, groups = agent.placed("b"), agent.ranks, {}
     with suppress(Unavailable):
         for grouping in placed.definition.groups:
-            for value, _ in (await ranks.sizes(placed, grouping, b"", 1_000)).sizes:
+            for value, _ in (await group_sizes(ranks, placed, grouping, b"", 1_000)).sizes:
                 text = f"{grouping.name}:{value.decode()}"
-                within = WithinGroup(ranks, parse_group(placed.definition.groups, text))
+                within = WithinGroup(ranks, selection_of(placed.definition.groups, text, True))
                 view = await within.page(placed, 0, 5_000)
                 groups[text] = {row.member: row.score for row in view.entries}
         return groups
@@ -98,6 +99,23 @@ async def test_random_history_matches_a_plain_model(agent, rule):
             if step % 4 == 3:
                 await shows(agent, expected())
         await eventually(lambda: differences(agent), equals=(0, 0))
+
+
+async def test_concurrent_group_reads_are_batched_like_plain_reads(agent):
+    agent.define("b", rule="sum", groups=(COUNTRY,))
+    for n in range(6):
+        add(agent, f"m{n}", 10 - n, country=f"c{n % 2}")
+    async with agent.projecting():
+        await eventually(lambda: shown(agent))
+        placed = agent.placed("b")
+        within = WithinGroup(agent.ranks, selection_of((COUNTRY,), "country", False))
+        for sources, ranks in [
+            ([within], [1, 1, 2, 2, 3, 3]),
+            ([within, agent.ranks], [1, 1, 2, 2, 3, 3, 1, 2, 3, 4, 5, 6]),
+        ]:
+            reads = [source.member(placed, f"m{n}", 0) for source in sources for n in range(6)]
+            assert [view.member.rank for view in await asyncio.gather(*reads)] == ranks
+            assert not agent.ranks.is_quiet  # otherwise each read gets its details alone
 
 
 async def test_a_backfill_of_several_chunks_includes_concurrent_changes(agent):
