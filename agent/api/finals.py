@@ -8,7 +8,7 @@ import structlog
 from aiohttp import web
 
 from agent.api.call import Call
-from agent.api.http.bodies import header_tags
+from agent.api.http.bodies import header_tags, prefers
 from agent.api.http.connections import send
 from agent.api.http.route import Query
 from agent.api.queries import LIMIT, NAME_CURSOR
@@ -59,7 +59,7 @@ async def page_or_export(call: Call) -> web.StreamResponse:
 def _is_export(call: Call, requested: str | None) -> bool:
     """Whether the client requests JSON Lines, by `format` or by Accept."""
     if requested is None:
-        return JSON_LINES in call.request.headers.get("Accept", "")
+        return prefers(call.request.headers.get("Accept", ""), JSON_LINES)
     if requested not in ("json", "jsonl"):
         raise Malformed(f"format: expected json or jsonl, got {requested[:40]!r}")
     return requested == "jsonl"

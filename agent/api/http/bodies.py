@@ -174,11 +174,20 @@ async def _received(content: StreamReader, bytes_max: int, holding: Holding) -> 
     return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
+def prefers(accept: str, media: str) -> bool:
+    """Whether an Accept header names `media`, with no unweighted JSON before it.
+
+    Generated clients list every media type of a route, but decode only JSON.
+    """
+    before, found, _ = accept.partition(media)
+    return bool(found) and "application/json," not in before
+
+
 def answer_media(request: web.BaseRequest) -> str:
     """The media type of the answer: by Accept, else that of the request's body."""
     headers = request.headers
     accept = headers.get("Accept", "*/*")
-    if "msgpack" in accept:
+    if prefers(accept, "msgpack"):
         return MSGPACK
     if accept == "*/*" and "msgpack" in headers.get("Content-Type", ""):
         return MSGPACK

@@ -191,6 +191,19 @@ async def test_an_idempotency_key_goes_with_one_entry(api: Api) -> None:
 # --- msgpack -----------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("accept", "media"),
+    [
+        ("application/problem+json, application/json, application/msgpack", "application/json"),
+        ("application/msgpack, application/json", "application/msgpack"),
+        ("application/json;q=0.5, application/msgpack", "application/msgpack"),
+    ],
+)
+async def test_accept_with_several_types(api: Api, accept: str, media: str) -> None:
+    answer = await api.call("GET", "/v1/counters/packed", headers={"Accept": accept})
+    assert answer.headers["Content-Type"] == media
+
+
 async def test_msgpack_in_and_out(api: Api) -> None:
     raw = msgspec.msgpack.encode({"by": 4})
     packed = {"Content-Type": "application/msgpack"}
