@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from aiohttp import web
-
 from agent.api.call import Call
 from agent.api.http.bodies import header_tags
+from agent.api.http.response import Response
 from agent.service.boards.listing import TaggedBoard
 
 IF_MATCH = (("If-Match", "Apply the change only if the board has this ETag; otherwise 409."),)
 
 
-async def tagged_board(call: Call) -> web.Response:
+async def tagged_board(call: Call) -> Response:
     """Serve a board with its ETag."""
     board: TaggedBoard = await call.run(await call.bind())
     return call.answer(board.answer, headers={"ETag": f'"{board.tag}"'})

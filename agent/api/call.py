@@ -17,6 +17,7 @@ from agent.api.http.bodies import (
     read_body,
     without_bom,
 )
+from agent.api.http.response import Response
 from agent.api.http.route import Route
 from agent.api.http.shares import Holding, Shares
 from agent.service.dispatch import Request, dispatch
@@ -72,6 +73,6 @@ class Call:
 
     def answer(
         self, answer: object, status: int = 200, headers: Mapping[str, str] | None = None
-    ) -> web.Response:
+    ) -> Response:
         """The response that carries an answer, as JSON or msgpack."""
         return answer_to(self.request, answer, status, headers)

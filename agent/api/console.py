@@ -8,10 +8,9 @@ from functools import cache
 from importlib.resources import files
 from typing import NamedTuple
 
-from aiohttp import web
-
 from agent.api.call import Call
 from agent.api.http.bodies import not_modified
+from agent.api.http.response import Response
 from agent.errors import NotFound
 
 MEDIA = {
@@ -47,17 +46,17 @@ def _files() -> dict[str, _File]:
     return found
 
 
-async def show_console(call: Call) -> web.Response:
+async def show_console(call: Call) -> Response:
     """Get the web console."""
     return _answer(call, PAGE)
 
 
-async def show_console_file(call: Call) -> web.Response:
+async def show_console_file(call: Call) -> Response:
     """Get a static asset of the web console."""
     return _answer(call, call.parts["file"])
 
 
-def _answer(call: Call, name: str) -> web.Response:
+def _answer(call: Call, name: str) -> Response:
     file = _files().get(name)
     if file is None:
         raise NotFound("unknown_route", f"file: unknown console asset {name[:80]!r}")
@@ -70,10 +69,10 @@ def _answer(call: Call, name: str) -> web.Response:
     }
     request = call.request
     if not_modified(request, file.tag):
-        return web.Response(status=304, headers=headers)
+        return Response(status=304, headers=headers)
     body = file.packed
     if "gzip" in request.headers.get("Accept-Encoding", ""):
         headers["Content-Encoding"] = "gzip"
     else:
         body = gzip.decompress(body)
-    return web.Response(body=body, headers=headers, content_type=file.media, charset="utf-8")
+    return Response(body, f"{file.media}; charset=utf-8", headers=headers)

@@ -10,6 +10,7 @@ from aiohttp import web
 from agent.api.call import Call
 from agent.api.http.bodies import header_tags, prefers
 from agent.api.http.connections import send
+from agent.api.http.response import AnyResponse, Response
 from agent.api.http.route import Query
 from agent.api.queries import LIMIT, NAME_CURSOR
 from agent.errors import Malformed, TallyringError, words_of
@@ -34,7 +35,7 @@ FEED_QUERY = (NAME_CURSOR, LIMIT, Query("board", "string", "List only this board
 _log = structlog.get_logger(__name__)
 
 
-async def page_or_export(call: Call) -> web.StreamResponse:
+async def page_or_export(call: Call) -> AnyResponse:
     """Serve a page of final standings or their export, with the hash as the ETag."""
     fields = {**call.parts, **call.query}
     fields["expected"] = header_tags(call.request, "If-Match")
@@ -53,7 +54,7 @@ async def page_or_export(call: Call) -> web.StreamResponse:
         headers = _headers(final.hash)
         if final.page is not None:
             return call.answer(final.page, headers=headers)
-    return web.Response(status=304, headers=headers)
+    return Response(status=304, headers=headers)
 
 
 def _is_export(call: Call, requested: str | None) -> bool:

@@ -17,6 +17,7 @@ from aiohttp import web
 from cachetools import LRUCache
 
 from agent.api.http.bodies import JSON, encode, not_modified
+from agent.api.http.response import Response
 from agent.region.consistency import freshness_of, lag_ms_of
 from agent.region.overload import Overload, Reads
 from agent.replica.state import State
@@ -51,7 +52,7 @@ class TopPages:
 
     def __init__(self, overload: Overload) -> None:
         self._overload = overload
-        self._pages: LRUCache[tuple[str, str, int, bool], _Kept] = LRUCache(PAGES_MAX)
+        self._pages: dict[tuple[str, str, int, bool], _Kept] = {}  # the oldest first
         self._since: LRUCache[str, tuple[Policy, int]] = LRUCache(BOARDS_MAX)
         self._refills: dict[tuple[str, str, int, bool], asyncio.Event] = {}
 
@@ -89,7 +90,7 @@ class TopPages:
         now_ms: int,
         request: web.BaseRequest,
         lag_ms_max: int | None,
-    ) -> web.Response | None:
+    ) -> Response | None:
         """The response with a cached page; None if it has to be read. `key`: see `answer`."""
         kept = self._pages.get(key)
         kept_ms = KEPT_UNDER_LOAD_MS if self._overload.gives_way(Reads.TOPS) else KEPT_MS
@@ -111,7 +112,7 @@ class TopPages:
         request: web.BaseRequest,
         *,
         keep: bool,
-    ) -> web.Response:
+    ) -> Response:
         """The response with a page that was just read; caches it if `keep`.
 
         key: board, window's id, limit.
@@ -120,6 +121,8 @@ class TopPages:
         whole = encode(page, JSON)
         head = whole[: whole.rindex(b":") + 1]
         if keep:
+            if self._pages.pop(key, None) is None and len(self._pages) >= PAGES_MAX:
+                del self._pages[next(iter(self._pages))]
             self._pages[key] = _Kept(now_ms, _policy_of(state, key[0]), head, tag, as_of)
         return _response(head, page.max_lag_ms, tag, request)
 
@@ -134,10 +137,10 @@ def _policy_of(state: State, board: str) -> Policy:
     return state.catalog.find(board), state.bans, state.erased
 
 
-def _response(head: bytes, lag_ms: int | None, tag: str, request: web.BaseRequest) -> web.Response:
+def _response(head: bytes, lag_ms: int | None, tag: str, request: web.BaseRequest) -> Response:
     headers = {"ETag": tag, "Cache-Control": CACHE_CONTROL}
     if not_modified(request, tag):
-        return web.Response(status=304, headers=headers)
+        return Response(status=304, headers=headers)
     lag = b"null" if lag_ms is None else b"%d" % lag_ms
     body = b"%b%b}" % (head, lag)
-    return web.Response(body=body, headers=headers, content_type=JSON)
+    return Response(body, JSON, headers=headers)

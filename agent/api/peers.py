@@ -5,9 +5,8 @@ Peer messages for other shards of this machine are forwarded, so that one open p
 
 from __future__ import annotations
 
-from aiohttp import web
-
 from agent.api.call import Call
+from agent.api.http.response import Response
 from agent.limits import PEER_BODIES_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 from agent.region import shard_server
 from agent.region.shard_client import ShardCall
@@ -21,24 +20,25 @@ async def _deliver(services: Services, message: bytes) -> tuple[int, str, bytes]
     return await services.exchange_server.answer(message)
 
 
-async def peer(call: Call) -> web.Response:
+async def peer(call: Call) -> Response:
     """Handle an authenticated peer message (see docs/internals/protocol.md)."""
     message = await call.receive(PEER_MESSAGE_BYTES_MAX, call.frontend.peer_bodies)
     status, media, reply = await call.services.exchange_server.answer(message)
-    return web.Response(body=reply, status=status, content_type=media)
+    return Response(reply, media, status)
 
 
-async def forward_peer(call: Call) -> web.Response:
+async def forward_peer(call: Call) -> Response:
     """Forward a peer message to a shard of this machine, which authenticates it (internal)."""
     services = call.services
     shard = services.shards.parse_local(call.parts["shard"])
     message = await call.receive(PEER_MESSAGE_BYTES_MAX, call.frontend.peer_bodies)
     status, media, reply = await SHARD_PEER.ask_local(services, shard, message)
-    return web.Response(body=reply, status=status, content_type=media)
+    return Response(reply, media, status)
 
 
-async def answer_calls(call: Call) -> web.Response:
+async def answer_calls(call: Call) -> Response:
     """Handle calls from another shard in this region (internal)."""
     call.frontend.auth.check_shard(call.request)
     body = await call.receive(PEER_BODIES_BYTES_MAX // 2, call.frontend.peer_bodies)
-    return web.Response(body=await shard_server.dispatch(call.services, call.parts["call"], body))
+    reply = await shard_server.dispatch(call.services, call.parts["call"], body)
+    return Response(reply, "application/octet-stream")

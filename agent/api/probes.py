@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import msgspec
-from aiohttp import web
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from agent.api.call import Call
+from agent.api.http.response import Response
 from agent.api.metrics import merge_expositions
 from agent.errors import Malformed
 from agent.region.shard_client import ShardCall
@@ -36,7 +36,7 @@ async def health(_call: Call) -> HealthAnswer:
     return HealthAnswer("ok")
 
 
-async def ready(call: Call) -> web.Response:
+async def ready(call: Call) -> Response:
     """Check readiness.
 
     Returns 503 with the reasons if the agent is not ready. Unreachable peers do not affect
@@ -50,7 +50,7 @@ async def ready(call: Call) -> web.Response:
     return call.answer(ReadyAnswer(not reasons, reasons), 503 if reasons else 200)
 
 
-async def metrics(call: Call) -> web.Response:
+async def metrics(call: Call) -> Response:
     """Get metrics in the Prometheus text format.
 
     With `shard`, every sample has a `shard` label, and `tallyring_shard_up` is 0 for a shard that
@@ -61,7 +61,7 @@ async def metrics(call: Call) -> web.Response:
         text = merge_expositions(texts)
     else:
         text = await _exposition(call.services, None)
-    return web.Response(body=text.encode(), headers={"Content-Type": CONTENT_TYPE_LATEST})
+    return Response(text.encode(), CONTENT_TYPE_LATEST)
 
 
 def _selected_shards(call: Call) -> Sequence[int]:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
-from aiohttp import web
-
 from agent.api.call import Call
 from agent.api.http.bodies import JSON, answer_media, not_modified
 from agent.api.http.problem import problem_of
+from agent.api.http.response import Response
 from agent.api.page_cache import PAGE_ENTRIES_MAX, tag_of
 from agent.errors import Refused, drop_frames
 from agent.service.bulk_reads import ReadsAnswer
@@ -16,7 +15,7 @@ from agent.service.dispatch import dispatch
 from agent.service.ranks import ShowTop, show_top
 
 
-async def cached_page(call: Call) -> web.Response:
+async def cached_page(call: Call) -> Response:
     """Serve a page with its ETag. Top-N pages in JSON go through the cache."""
     query, request = call.query, call.request
     if (
@@ -32,11 +31,11 @@ async def cached_page(call: Call) -> web.Response:
     page = await call.run(await call.bind())
     headers = {"ETag": tag_of(page), "Cache-Control": "private, no-cache"}
     if not_modified(request, headers["ETag"]):
-        return web.Response(status=304, headers=headers)
+        return Response(status=304, headers=headers)
     return call.answer(page, headers=headers)
 
 
-async def _top_page(call: Call) -> web.Response:
+async def _top_page(call: Call) -> Response:
     services, cache, query = call.services, call.frontend.top, call.query
     board, window, limit = call.parts["board"], query["window"], query["limit"]
     key = board, services.window(board, window).window.id, limit, query["profiles"]

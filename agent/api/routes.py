@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from aiohttp import web
-
 from agent.api import console, live, peers, probes
 from agent.api.boards import IF_MATCH, conditional, tagged_board
 from agent.api.call import Call
 from agent.api.finals import FEED_QUERY, FINAL_GROUP, JSON_LINES, MATCHES, page_or_export
 from agent.api.http.openapi import encoded
+from agent.api.http.response import Response
 from agent.api.http.route import Route, tagged
 from agent.api.probes import ReadyAnswer
 from agent.api.queries import (
@@ -117,7 +116,7 @@ from agent.service.finals.standings import FinalAnswer
 from agent.service.tokens import Access
 
 
-async def show_openapi(call: Call) -> web.Response:
+async def show_openapi(call: Call) -> Response:
     """Get the OpenAPI document."""
     return call.answer(encoded(ROUTES))
 

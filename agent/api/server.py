@@ -24,7 +24,8 @@ from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
 from agent.api.http.headers import Cors
 from agent.api.http.problem import problem_response
-from agent.api.http.route import Route
+from agent.api.http.response import AnyResponse, Response
+from agent.api.http.route import RESPONSE_TYPES, Route
 from agent.api.http.router import Router
 from agent.api.http.tls_site import TlsRequired, check_transport, has_stale_context
 from agent.api.live import EVENT_STREAM
@@ -41,7 +42,7 @@ if TYPE_CHECKING:  # optional at run time
 
 log = structlog.get_logger("tallyring.api")
 
-Handler: TypeAlias = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+Handler: TypeAlias = Callable[[web.BaseRequest], Awaitable[AnyResponse]]
 
 UNKNOWN = "unknown"
 CLIENTS_ID = re.compile("[!-~]{1,64}")
@@ -76,7 +77,7 @@ class AgentServer(BoundedServer):
 
     def serve(self, frontend: Frontend) -> None:
         """Serve the agent's routes from now on."""
-        self.request_handler = _handler(frontend, self)
+        self.request_handler = _handler(frontend, self)  # type: ignore[assignment]  # see Response
         self._start_ended.set()
 
     def pre_shutdown(self) -> None:
@@ -84,7 +85,7 @@ class AgentServer(BoundedServer):
         super().pre_shutdown()
         self._start_ended.set()
 
-    async def _wait(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _wait(self, request: web.BaseRequest) -> AnyResponse:
         """Answer a request over a connection that was opened before `serve`."""
         path = request.raw_path.partition("?")[0]
         if not self._start_ended.is_set() and request.method in ("GET", "HEAD"):
@@ -110,7 +111,7 @@ def _handler(frontend: Frontend, server: AgentServer) -> Handler:
     unknown, not_shown = services.counts.of(UNKNOWN), Durations(UNKNOWN)
     cors, tracing, tls = server.cors, server.tracing, services.config.tls
 
-    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+    async def handle(request: web.BaseRequest) -> AnyResponse:
         began_s = perf_counter()
         counts, durations, route = unknown, not_shown, None
         server.spoke(request.protocol)
@@ -134,7 +135,8 @@ def _handler(frontend: Frontend, server: AgentServer) -> Handler:
                     answer = await call.run(await call.bind())
                 else:
                     answer = await route.adapter(call)
-                response = answer if isinstance(answer, web.StreamResponse) else call.answer(answer)
+                is_response = type(answer) in RESPONSE_TYPES
+                response = answer if is_response else answer_to(request, answer)
             finally:
                 if call.holding is not None:
                     call.holding.end()
@@ -155,9 +157,7 @@ def _handler(frontend: Frontend, server: AgentServer) -> Handler:
     return handle
 
 
-def _error_response(
-    request: web.BaseRequest, route: Route | None, error: Exception
-) -> web.Response:
+def _error_response(request: web.BaseRequest, route: Route | None, error: Exception) -> Response:
     response = problem_response(error)
     if response.status == 500:
         _log_failure(request, route, response, error)
@@ -167,7 +167,7 @@ def _error_response(
 
 
 def _log_failure(
-    request: web.BaseRequest, route: Route | None, response: web.Response, error: Exception
+    request: web.BaseRequest, route: Route | None, response: Response, error: Exception
 ) -> None:
     """Log an unexpected error under the id of its request, which the response names as well.
 
@@ -201,7 +201,7 @@ async def _expected(request: web.BaseRequest) -> None:
         request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 
-def _end_body(request: web.BaseRequest, response: web.StreamResponse) -> None:
+def _end_body(request: web.BaseRequest, response: AnyResponse) -> None:
     """Close the connection after a refusal if the body was not read to its end.
 
     Of a body whose encoding is broken there is no rest that could be read.

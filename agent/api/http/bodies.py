@@ -18,6 +18,7 @@ from aiohttp import StreamReader, web
 from aiohttp.client_exceptions import ClientPayloadError
 from aiohttp.http_exceptions import HttpProcessingError
 
+from agent.api.http.response import Response
 from agent.api.http.shares import Holding
 from agent.errors import Malformed, TooLarge, UnsupportedMedia
 from agent.limits import BODY_FREE_BYTES, BODY_TIME_S
@@ -208,11 +209,10 @@ def answer_to(
     answer: object,
     status: int = 200,
     headers: Mapping[str, str] | None = None,
-) -> web.Response:
+) -> Response:
     """The response that carries an answer, in the media type that the request asks for."""
     media = answer_media(request)
-    body = encode(answer, media)
-    return web.Response(body=body, status=status, headers=headers, content_type=media)
+    return Response(encode(answer, media), media, status, headers)
 
 
 def tags_in(header: str) -> frozenset[str]:

@@ -12,12 +12,13 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 import structlog
 from aiohttp import web
 
 from agent.api.http.problem import problem_response
+from agent.api.http.response import AnyResponse
 from agent.errors import Malformed
 
 # Each holds about 20 KB; half of the descriptors that the system grants is left for everything
@@ -35,7 +36,7 @@ _UNSENT_OPTION = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 LINGER_S = 2.0
 """After a refusal the rest of a body is still read for so long, so that the client sees it."""
 
-AddHeaders: TypeAlias = Callable[[web.BaseRequest, web.StreamResponse], None]
+AddHeaders: TypeAlias = Callable[[web.BaseRequest, AnyResponse], None]
 
 _log = structlog.get_logger(__name__)
 
@@ -48,12 +49,12 @@ class BoundedServer(web.Server):
 
     def __init__(
         self,
-        handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+        handler: Callable[[web.BaseRequest], Awaitable[AnyResponse]],
         add_headers: AddHeaders,
         connections_max: int | None = None,
     ) -> None:
         request = partial(_Request, loop=asyncio.get_running_loop())
-        super().__init__(handler, request_factory=request)
+        super().__init__(handler, request_factory=request)  # type: ignore[arg-type]  # see Response
         self._add_headers = add_headers
         self._connections_max = connections_max or min(CONNECTIONS_MAX, _raise_descriptors() // 2)
         self._silent: dict[web.RequestHandler, None] = {}  # the longest first
@@ -168,15 +169,6 @@ class _Connection(web.RequestHandler):
         super().resume_writing()
         self.unread.forget(self)
 
-    async def finish_response(
-        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
-    ) -> tuple[web.StreamResponse, bool]:
-        """Send an answer, and drop its body: aiohttp keeps the answer until the next request."""
-        sent, reset = await super().finish_response(request, resp, start_time)
-        if isinstance(sent, web.Response):
-            sent.body = None
-        return sent, reset
-
     def handle_error(
         self,
         request: web.BaseRequest,
@@ -191,7 +183,7 @@ class _Connection(web.RequestHandler):
         _log.debug("not_http", remote=request.remote, error=type(exc).__name__)  # not what was sent
         response = problem_response(Malformed(f"invalid HTTP request: {what}"))
         response.force_close()
-        return response
+        return cast("web.StreamResponse", response)
 
 
 async def send(response: web.StreamResponse, data: bytes, take_s: float) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from aiohttp import hdrs, web
 
 from agent.api.http.problem import problem_response
+from agent.api.http.response import AnyResponse, Response
 from agent.errors import Forbidden, MethodNotAllowed
 
 REQUEST_HEADERS = (
@@ -31,19 +32,20 @@ class Cors:
     def __init__(self, origins: tuple[str, ...]) -> None:
         self._origins = frozenset(origins)
 
-    def add_headers(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
+    def add_headers(self, request: web.BaseRequest, response: AnyResponse) -> None:
         """Add the headers, before the head of a response is sent."""
         headers = response.headers
         headers[hdrs.X_CONTENT_TYPE_OPTIONS] = "nosniff"
         if not self._origins:
             return
-        headers.add(hdrs.VARY, hdrs.ORIGIN)  # a cache must not give one page another one's answer
+        # A cache must not give one page the response for another.
+        headers[hdrs.VARY] = f"{headers[hdrs.VARY]}, Origin" if hdrs.VARY in headers else "Origin"
         origin = request.headers.get(hdrs.ORIGIN)
         if origin in self._origins:
             headers[hdrs.ACCESS_CONTROL_ALLOW_ORIGIN] = origin
             headers[hdrs.ACCESS_CONTROL_EXPOSE_HEADERS] = ", ".join(EXPOSED_HEADERS)
 
-    def preflight(self, request: web.BaseRequest, error: Exception) -> web.Response | None:
+    def preflight(self, request: web.BaseRequest, error: Exception) -> Response | None:
         """The answer to a preflight request; None if the request is none, or no page may call.
 
         Args:
@@ -60,7 +62,7 @@ class Cors:
                 hint="add the origin to api.origins in the agent's configuration",
             )
             return problem_response(refusal)
-        return web.Response(
+        return Response(
             status=204,
             headers={
                 hdrs.ACCESS_CONTROL_ALLOW_METHODS: error.allow,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import msgspec
-from aiohttp import web
 
+from agent.api.http.response import Response
 from agent.errors import (
     Indefinite,
     MethodNotAllowed,
@@ -114,7 +114,7 @@ def problem_of(error: Exception) -> Problem:
     return problem
 
 
-def problem_response(error: Exception) -> web.Response:
+def problem_response(error: Exception) -> Response:
     """The response to a request that ended in an error, with its headers."""
     problem = problem_of(error)
     headers = {}
@@ -125,12 +125,7 @@ def problem_response(error: Exception) -> web.Response:
             headers["Allow"] = error.allow
     if problem.status in (429, 503):
         headers["Retry-After"] = str(getattr(error, "retry_after_s", None) or 1)
-    return web.Response(
-        body=_encode(problem),
-        status=problem.status,
-        headers=headers,
-        content_type="application/problem+json",
-    )
+    return Response(_encode(problem), "application/problem+json", problem.status, headers)
 
 
 def _problem(code: str, title: str, status: int, detail: str, hint: str) -> Problem:

@@ -14,12 +14,14 @@ import msgspec
 from aiohttp import web
 
 from agent.api.http.auth import Auth
+from agent.api.http.response import AnyResponse, Response
 from agent.errors import Malformed
 from agent.limits import REQUEST_BYTES_MAX
 from agent.service.dispatch import Action
 from agent.service.tokens import LOOPBACK, Access, Scope, Token
 
 QueryValue: TypeAlias = int | bool | str | None
+RESPONSE_TYPES = (Response, web.StreamResponse, AnyResponse)
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +123,7 @@ class Route:
         else:
             self.function = self.adapter = self.target
             returned = get_type_hints(self.target)["return"]
-        if self.answer is None and not issubclass(returned, web.StreamResponse):
+        if self.answer is None and returned not in RESPONSE_TYPES:
             self.answer = returned
         if self.body:
             fields = msgspec.structs.fields(self.action.request_type)

@@ -48,19 +48,18 @@ class Router(Generic[Target]):
 
     def find(self, method: str, raw_path: str) -> tuple[Target, dict[str, str]]:
         """The target and the decoded variable parts; or `unknown_route`, MethodNotAllowed."""
-        node: _Node[Target] | None = self._root
+        node = self._root
         values: dict[str, str] = {}
         for part in raw_path.split("/")[1:]:
-            assert node is not None
-            following = node.literals.get(part)
-            if following is None and part:
-                following = node.variable
-                if following is not None:
-                    values[following.name] = _decoded(part, following.name)
-            node = following
-            if node is None:
+            if part in node.literals:
+                node = node.literals[part]
+            elif part and node.variable:
+                node = node.variable
+                values[node.name] = _decoded(part, node.name) if "%" in part else part
+            else:
+                node = _Node()
                 break
-        if node is None or not node.targets:
+        if not node.targets:
             raise NotFound(
                 "unknown_route",
                 f"unknown route {raw_path[:200]!r}",
@@ -74,8 +73,6 @@ class Router(Generic[Target]):
 
 
 def _decoded(part: str, name: str) -> str:
-    if "%" not in part:
-        return part
     try:
         return unquote(part, errors="strict")
     except UnicodeDecodeError:

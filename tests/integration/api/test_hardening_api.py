@@ -19,6 +19,7 @@ from aiohttp import web
 
 from agent.api.http import bodies, connections
 from agent.api.http.connections import BoundedServer
+from agent.api.http.response import Response
 from agent.boards.catalog import BoardWindow
 from agent.ranks.reads import Ranks, View
 from agent.service.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
@@ -225,9 +226,9 @@ async def test_a_long_list_is_refused_by_its_length_where_no_batch_belongs(
 
 
 async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
-    async def hello(request: web.BaseRequest) -> web.Response:
+    async def hello(request: web.BaseRequest) -> Response:
         server.spoke(request.protocol)
-        return web.Response(text="hello")
+        return Response(b"hello")
 
     server = BoundedServer(hello, lambda _request, _response: None, connections_max=3)
     async with AsyncExitStack() as callers:
@@ -251,8 +252,8 @@ async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
 async def test_answers_that_are_not_taken_hold_bounded_memory_for_a_bounded_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def much(_request: web.BaseRequest) -> web.Response:
-        return web.Response(body=bytes(4 * KIB * KIB))
+    async def much(_request: web.BaseRequest) -> Response:
+        return Response(bytes(4 * KIB * KIB))
 
     def answered(count: int) -> bool:
         return server.requests_count == count
@@ -303,9 +304,9 @@ async def shows_best(api: Api) -> bool:
 
 async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dropped() -> None:
     """The system would take megabytes for each connection, and aiohttp keeps the last answer."""
-    answer = web.Response(body=bytes(KIB * KIB))
+    answer = Response(bytes(KIB * KIB))
 
-    async def answered(_request: web.BaseRequest) -> web.Response:
+    async def answered(_request: web.BaseRequest) -> Response:
         return answer
 
     server = BoundedServer(answered, lambda _request, _response: None)
@@ -320,7 +321,7 @@ async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dro
         await eventually(lambda: server.unread.held_bytes > 256 * KIB)
         await caller.reader.readuntil(b"\r\n\r\n")
         assert len(await caller.reader.readexactly(KIB * KIB)) == KIB * KIB
-        await eventually(lambda: answer.body is None)
+        await eventually(lambda: not answer.body)
         assert server.unread.held_bytes == 0
 
 
