@@ -24,6 +24,7 @@ from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
 from agent.repair.cell_repair import CellRepair, cell_name, log_fields
 from agent.repair.page_compare import (
+    PAGE_CELLS,
     START,
     Findings,
     Page,
@@ -40,7 +41,7 @@ from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
-from agent.store.pace import Pace
+from agent.store.pace import Pace, is_busy
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -49,6 +50,7 @@ logger = structlog.get_logger()
 DIVERGED_WAIT_S, DIVERGED_WAIT_MAX_S = 10.0, 600.0  # between fast passes with the same peer
 FIRST_RECOUNT_S = 600.0  # after the start, unless `repair.recount_s` is less
 CHECK_S = 0.5  # between two checks for a diverged peer or a recount that is due
+BUSY_PAGE_CELLS = 64  # of a slow pass while clients wait: about 2 ms with the interpreter lock
 PAGE_COST_CELLS = 50  # the least that a page counts for the pace
 LOGGED_MAX = 20  # differences of one recount
 DROP_CELLS = 20  # in one transaction: it reads all cells of each one's member
@@ -71,7 +73,7 @@ class Walk:
         self._initial_spaces: set[bytes] | None = None
         self._last: tuple[bytes, Position, Position | None] = (b"", START, None)
 
-    async def step(self) -> Findings:
+    async def step(self, cells_max: int = PAGE_CELLS) -> Findings:
         """Compare the next page. Call it until `done`.
 
         Raises:
@@ -83,7 +85,7 @@ class Walk:
         link, space, after = self.link, self._space, self._after
         log = 0 if link is None else link.log
         page: Page = await self._readers.read(
-            lambda snapshot: read_page(snapshot, space, after, log)
+            lambda snapshot: read_page(snapshot, space, after, log, limit=cells_max)
         )
         answer = None if link is None else await self._ranges.compare(link, page)
         findings = await self._findings(page, answer)
@@ -241,8 +243,9 @@ class CellScrubber:
         repaired = False
         while not walk.done:
             before = walk.cells
+            cells_max = BUSY_PAGE_CELLS if is_busy() and not fast else PAGE_CELLS
             try:
-                findings = await walk.step()
+                findings = await walk.step(cells_max)
             except ExchangeRefused as error:
                 peer = link.name if link else ""
                 logger.info("scrub_continues_alone", peer=peer, error=str(error))

@@ -217,10 +217,10 @@ def _cut(cells: Sequence[Stored], limit: int) -> Sequence[Stored]:
 def compare(page: Page, answer: PageAnswer | None) -> Findings:
     """What is wrong in a page, alone (None) or compared with a peer's answer."""
     upto = page.upto if answer is None else end_of(page, answer)
-    here = {c.row.key: c for c in page.cells if upto is None or c.row[1:3] <= upto}
-    damaged = [Pair(c.row.key, c.row, None) for c in page.damaged if c.row.key in here]
+    damaged = [Pair(c.row.key, c.row, None) for c in _within(page.damaged, upto)]
     if answer is None or answer.same or page.collected:
         return Findings(damaged)
+    here = {c.row.key: c for c in _within(page.cells, upto)}
     there = {peer_row.row.key: peer_row for peer_row in answer.cells}
     keys_damaged_there = [(page.space, *position) for position in answer.damaged]
     unclear = {c.row.key for c in page.damaged} | set(keys_damaged_there)
@@ -238,6 +238,10 @@ def compare(page: Page, answer: PageAnswer | None) -> Findings:
         Pair(key, here[key].row if key in here else None, None) for key in keys_damaged_there
     ]
     return Findings(damaged, lacking, lacking_there, forked, damaged_there)
+
+
+def _within(cells: Iterable[Stored], upto: Position | None) -> list[Stored]:
+    return [cell for cell in cells if upto is None or cell.row[1:3] <= upto]
 
 
 def end_of(page: Page, answer: PageAnswer) -> Position | None:
