@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from agent.errors import copy_of
@@ -26,14 +25,6 @@ class _Abandoned(Exception):
     """The caller that led the batch was cancelled: the others ask again."""
 
 
-@dataclass(slots=True, eq=False)
-class _Batch(Generic[Request, Answer]):
-    """The requests of one call; a future for the caller of each but the first."""
-
-    requests: list[Request]
-    waiting: list[asyncio.Future[Answer]] = field(default_factory=list)
-
-
 class Coalescer(Generic[Subject, Request, Answer]):
     """Collects requests about a subject; `call` answers up to `requests_max` of them, in order."""
 
@@ -44,63 +35,69 @@ class Coalescer(Generic[Subject, Request, Answer]):
     ) -> None:
         self._call = call
         self._requests_max = requests_max
-        self._batches: dict[Subject, _Batch[Request, Answer]] = {}
-        self._calling: dict[Subject, asyncio.Lock] = {}
+        # The batch that can be joined: its requests, and a future for each but the first.
+        self._open: dict[Subject, tuple[list[Request], list[asyncio.Future[Answer]]]] = {}
+        # While a call runs, the futures of the batches that wait for it.
+        self._calling: dict[Subject, list[asyncio.Future[None]]] = {}
 
     async def ask(self, subject: Subject, request: Request, *, alone: bool = False) -> Answer:
         """The answer to one request. What `call` raises, every request of the batch gets.
 
         alone: no other request is expected in this turn of the event loop.
         """
-        while True:
-            batch = self._batches.get(subject)
-            if batch is None or len(batch.requests) >= self._requests_max:
-                batch = self._batches[subject] = _Batch([request])
-                return await self._lead(subject, batch, alone)
-            batch.requests.append(request)
-            answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-            batch.waiting.append(answer)
+        while (batch := self._open.get(subject)) and len(batch[0]) < self._requests_max:
+            batch[0].append(request)
             try:
-                return await answer
+                return await _enlisted(batch[1])
             except _Abandoned:
                 continue
-
-    async def _lead(self, subject: Subject, batch: _Batch[Request, Answer], alone: bool) -> Answer:
-        """Make the call of a batch and hand out its answers; returns the first one."""
-        lock = self._calling.setdefault(subject, asyncio.Lock())
+        requests, waiting = batch = self._open[subject] = [request], []
+        following = None
         try:
-            if not alone:
-                await asyncio.sleep(0)
-            async with lock:
-                if len(batch.requests) >= LINGER_REQUESTS_MIN:
-                    await self._linger(batch)
-                self._close(subject, batch)
-                first, *others = await self._call(subject, batch.requests)
+            try:
+                if not alone:
+                    await asyncio.sleep(0)
+                while subject in self._calling:
+                    await _enlisted(self._calling[subject])
+                following = self._calling[subject] = []
+                if len(requests) >= LINGER_REQUESTS_MIN:
+                    await self._linger(requests)
+            finally:
+                if self._open.get(subject) is batch:
+                    del self._open[subject]
+            first, *others = await self._call(subject, requests)
         except BaseException as error:  # every caller of the batch gets it, whatever it is
-            self._close(subject, batch)
-            shared = error if isinstance(error, Exception) else _Abandoned()
-            for waiting in batch.waiting:
-                if not waiting.done():
-                    waiting.set_exception(copy_of(shared))
+            _fail(waiting, error if isinstance(error, Exception) else _Abandoned())
             raise
         finally:
-            if not lock.locked() and subject not in self._batches:
-                self._calling.pop(subject, None)
-        for waiting, answer in zip(batch.waiting, others, strict=True):
-            if not waiting.done():
-                waiting.set_result(answer)
+            if following is not None:
+                del self._calling[subject]
+                for turn in following:
+                    if not turn.done():
+                        turn.set_result(None)
+        for future, answer in zip(waiting, others, strict=True):
+            if not future.done():
+                future.set_result(answer)
         return first
 
-    async def _linger(self, batch: _Batch[Request, Answer]) -> None:
+    async def _linger(self, requests: list[Request]) -> None:
         """Wait while the batch keeps growing: a call costs far more than a request in it."""
         size = 1
         for _ in range(LINGER_MAX):
-            if not size < len(batch.requests) < self._requests_max:
+            if not size < len(requests) < self._requests_max:
                 return
-            size = len(batch.requests)
+            size = len(requests)
             await asyncio.sleep(0)  # a request needs two turns from its socket to its handler
             await asyncio.sleep(0)
 
-    def _close(self, subject: Subject, batch: _Batch[Request, Answer]) -> None:
-        if self._batches.get(subject) is batch:
-            del self._batches[subject]
+
+def _fail(futures: list[asyncio.Future[Answer]], error: Exception) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_exception(copy_of(error))
+
+
+def _enlisted(futures: list[asyncio.Future[Answer]]) -> asyncio.Future[Answer]:
+    """Append a new future to a list, and return it."""
+    futures.append(asyncio.get_running_loop().create_future())
+    return futures[-1]

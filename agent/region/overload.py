@@ -22,7 +22,7 @@ logger = structlog.get_logger()
 SAMPLE_S, SAMPLES = 0.1, 10
 
 
-class Reads(Enum):
+class Reads(float, Enum):
     """What gives way, in this order; each with its share of `api.late_ms_max`."""
 
     FAR_RANKS = 1 / 8
@@ -56,7 +56,7 @@ class Overload:
 
     def gives_way(self, reads: Reads) -> bool:
         """Whether there is too much to do for these reads."""
-        return self.late_s > reads.value * self._late_s_max
+        return self.late_s > reads * self._late_s_max
 
     def check(self, reads: Reads) -> None:
         """Refuse a read that gives way.

@@ -6,8 +6,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from cachetools import LRUCache
-
 from agent.boards.catalog import Board, BoardWindow
 from agent.config import Config
 from agent.entry import rfc3339
@@ -55,9 +53,7 @@ class Region:
     freshness: FreshnessCache = field(init=False)
     standings: Standings = field(init=False)
     overload: Overload = field(init=False)
-    windows: LRUCache[tuple[str, str | None], tuple[Board, BoardWindow]] = field(
-        default_factory=lambda: LRUCache(OPEN_WINDOWS_MAX)
-    )
+    windows: dict[tuple[str, str | None], BoardWindow] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Create the derived components."""
@@ -76,14 +72,16 @@ class Region:
         """A window of a board in use; see `window_of`."""
         state = self.queue.state
         board = state.catalog.board(name)
-        known = self.windows.get((name, text))
-        if known is not None and known[0] is board:
-            placed = known[1]
-            if placed.window.start_ms <= self.board_now_ms() < placed.window.end_ms:
+        placed = self.windows.get((name, text))
+        if placed is not None and placed.board is board:
+            window = placed.window
+            if window.start_ms <= self.board_now_ms() < window.end_ms:
                 return placed
         placed = window_of(self, state, board, text)
         if not placed.slides and self.board_now_ms() < placed.window.end_ms:
-            self.windows[name, text] = (board, placed)
+            if len(self.windows) >= OPEN_WINDOWS_MAX:
+                self.windows.clear()
+            self.windows[name, text] = placed
         return placed
 
     def board_now_ms(self) -> int:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
+from operator import itemgetter
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
@@ -73,7 +74,7 @@ class Standings:
     ) -> list[_Standings]:
         """Read the members of all requests with one statement or one call."""
         shard, placed = subject[0], requests[-1][0]
-        members = [member for _, names in requests for member in names]
+        members = [*chain.from_iterable(map(itemgetter(1), requests))]
         if shard == self._shards.own:
             standings = await self._readers.read_briefly(
                 partial(read_standings, placed=placed, members=members)
@@ -84,6 +85,8 @@ class Standings:
                 standings = await SHARD_STANDINGS.ask(self._shards, shard, request)
             except Unavailable:  # ranks are served anyway, with what Redis has
                 standings = [None] * len(members)
+        if len(requests) == 1:
+            return [standings]
         remaining = iter(standings)
         return [list(islice(remaining, len(names))) for _, names in requests]
 

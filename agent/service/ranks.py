@@ -13,12 +13,10 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.definition import Definition
 from agent.boards.rules.base import Standing
 from agent.crdt import body
 from agent.crdt.profile import Profile
-from agent.crdt.total import NEVER_MS
-from agent.entry import Score, name_bytes, rfc3339
+from agent.entry import Score, name_bytes
 from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import PAGE_DEFAULT
 from agent.ranks.reads import Ranked, View
@@ -27,7 +25,14 @@ from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.region import is_gone
 from agent.region.waiting import shown_after
-from agent.service.answers import PageAnswer, PreviousRank, RankedEntry, WindowAnswer, about
+from agent.service.answers import (
+    PageAnswer,
+    PreviousRank,
+    RankedEntry,
+    WindowAnswer,
+    about,
+    time_text,
+)
 from agent.service.dispatch import Context, RankRead, action
 from agent.service.groups import add_bands, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
@@ -255,7 +260,7 @@ def _answer(
         max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=not placed.definition.rule_type.estimated and own.clamped is UNSET,
+        exact=not placed.board.scoring.estimated and own.clamped is UNSET,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
@@ -340,20 +345,21 @@ async def completed(
     """Add exact times and data from SQLite to entries from Redis."""
     if not shown:
         return []
-    definition = placed.definition
     standings: Sequence[Standing | None] = [None] * len(shown)
     if not placed.computed and (details or any(row.clamped for row in shown)):
         standings = await services.standings.of(placed, shown)
-    return [_entry(ranked, own, definition) for ranked, own in zip(shown, standings, strict=True)]
-
-
-def _entry(ranked: Ranked, own: Standing | None, definition: Definition) -> RankedEntry:
-    score, reached_ms, data = ranked.score, ranked.reached_ms, None
-    if own is not None and (own.score == score or ranked.clamped):
-        score, data = own.score, body.unpack(own.data)
-        reached_ms = None if own.reached_ms == NEVER_MS else own.reached_ms
-    reached_at = None if reached_ms is None else rfc3339(reached_ms)
-    short = rounded(score) if definition.rule_type.rounded else UNSET
-    shown = definition.score_format.show(score)
-    clamped = True if ranked.clamped and own is None else UNSET
-    return RankedEntry(ranked.rank, ranked.member, shown, reached_at, data, short, clamped)
+    score_format, is_rounded = placed.definition.score_format, placed.board.scoring.rounded
+    entries = []
+    for (rank, member, ranked, tick_ms, clamped, _), own in zip(shown, standings, strict=True):
+        score, reached_ms, data = ranked, tick_ms, b""
+        if own is not None and (own.score == ranked or clamped):
+            score, reached_ms, data = own
+        entry = RankedEntry(rank, member, score_format.show(score), time_text(reached_ms))
+        if data:
+            entry.data = body.unpack(data)
+        if is_rounded:
+            entry.rounded = rounded(score)
+        if clamped and own is None:
+            entry.clamped = True
+        entries.append(entry)
+    return entries

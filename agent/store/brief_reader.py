@@ -20,7 +20,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, cast
 
 Result = TypeVar("Result")
-WAIT_S = 0.002
+WAIT_S = 0.005  # less would often expire just because another thread holds the interpreter lock
 PAUSE_S = 0.05
 TURN_S = 0.004
 
