@@ -94,6 +94,7 @@ def slot_of_one(kind: Kind) -> bytes:
     return bytes([kind])
 
 
+@lru_cache(maxsize=512)
 def slot_of_replica(kind: Kind, inc: int, part: bytes = b"") -> bytes:
     """The slot that only the incarnation `inc` (0 < inc < 2**63) writes."""
     assert kind in KINDS_OF_REPLICA, kind

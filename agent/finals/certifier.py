@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from operator import is_not
 
 import structlog
 
@@ -195,7 +196,7 @@ class Certifier:
                     self._shard_conflicts.discard(row[1])
                     self._late_due |= row[2][0] == Kind.OVERRIDE
         watched = _watched(commit.state)
-        if any(now is not before for now, before in zip(watched, self._seen, strict=True)):
+        if any(map(is_not, watched, self._seen)):
             self._seen = watched
             self._all = self._late_due = True
             self._loop.wake()

@@ -147,8 +147,9 @@ class Gossip:
         if commit.state.ring is not self._ring:
             self._ring = commit.state.ring
             self._ring_changed(commit.state)
-        partial = len(self._peers.links) > self._settings.fanout_all_max
-        if not (commit.own or (partial and commit.rows)) or self._poke_at is not None:
+        peers = len(self._peers.links)
+        is_news = commit.own or (commit.rows and peers > self._settings.fanout_all_max)
+        if not (peers and is_news) or self._poke_at is not None:
             return
         self._poke_at = asyncio.get_running_loop().call_later(self._settings.poke_s, self._poke)
 

@@ -79,10 +79,11 @@ class Counts:
     def committed(self, commit: Commit) -> None:
         """Count the events of a commit; called after each one."""
         self.rows += commit.rows
-        self.alarms.add(commit.alarms)
-        for name, sentence in INCIDENTS.items():
-            if getattr(commit.alarms, name):
-                self.incidents.note(name, sentence)
+        if commit.alarms != Alarms():
+            self.alarms.add(commit.alarms)
+            for name, sentence in INCIDENTS.items():
+                if getattr(commit.alarms, name):
+                    self.incidents.note(name, sentence)
         self.damaged += len(commit.damaged)
         if commit.replaced:
             self.incarnations[commit.replaced.cause] += 1

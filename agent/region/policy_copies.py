@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from operator import is_not
 from typing import NamedTuple
 
 from agent.background_loop import BackgroundLoop
@@ -72,7 +73,7 @@ class PolicyCopies:
     def committed(self, commit: Commit) -> None:
         """Note a change of the policy. Called after each commit."""
         policy, self._seen_lsn = _policy_of(commit.state), commit.state.lsn
-        if any(now is not before for now, before in zip(policy, self._seen, strict=True)):
+        if any(map(is_not, policy, self._seen)):
             self._seen, self._changed_lsn = policy, commit.state.lsn
             self._wake()
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
+import msgspec
+
 from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
@@ -146,8 +148,7 @@ class State:
         getattr(self, _OWN[row.space]).take(row)
 
 
-@dataclass(frozen=True, slots=True)
-class WorkingSet:
+class WorkingSet(msgspec.Struct, frozen=True):
     """The cells and totals that the operations need, as loaded; None for those never written.
 
     groups: by (space, member, prefix), all cells whose slot begins with the prefix, in the order of
@@ -157,9 +158,9 @@ class WorkingSet:
 
     cells: dict[Key, Row | None]
     totals: dict[MemberKey, Total | None]
-    groups: dict[SlotGroup, tuple[Row, ...]] = field(default_factory=dict)
-    counters: Counters = field(default_factory=dict)
-    keys: dict[Buckets, dict[EntryKey, tuple[Row, ...]]] = field(default_factory=dict)
+    groups: dict[SlotGroup, tuple[Row, ...]] = {}
+    counters: Counters = {}
+    keys: dict[Buckets, dict[EntryKey, tuple[Row, ...]]] = {}
 
     def update(self, more: WorkingSet) -> None:
         """Add what another load has read from the same state."""
@@ -208,8 +209,7 @@ class WorkingSet:
         return False
 
 
-@dataclass(slots=True)
-class Alarms:
+class Alarms(msgspec.Struct):
     """Counts of invariant violations, each with a metric that should stay 0."""
 
     covered_changed: int = 0

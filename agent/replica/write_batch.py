@@ -6,8 +6,9 @@ Operations read from it and write to it; `outcome` is what the store commits.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
+
+import msgspec
 
 from agent.boards.finals import PASSING_KINDS
 from agent.boards.possible import ASIDE
@@ -58,8 +59,7 @@ def _load_counter(
     return loaded.counters[column][member]
 
 
-@dataclass(slots=True)
-class WriteBatch:
+class WriteBatch(msgspec.Struct):
     """The state and the cells as this batch has changed them so far.
 
     own_seq: the number of this batch's own rows. Each record has one of its own below it, so that
@@ -84,20 +84,20 @@ class WriteBatch:
     records_max: int
     load: Callable[[ReadSet], WorkingSet] = lambda _: WorkingSet({}, {})
     only_entries: bool = False
-    rows: dict[Key, Row] = field(default_factory=dict)
-    deleted: dict[Key, Row] = field(default_factory=dict)
-    totals: dict[MemberKey, Total | None] = field(default_factory=dict)
-    alarms: Alarms = field(default_factory=Alarms)
+    rows: dict[Key, Row] = {}
+    deleted: dict[Key, Row] = {}
+    totals: dict[MemberKey, Total | None] = {}
+    alarms: Alarms = msgspec.field(default_factory=Alarms)
     wrote: bool = False
     accepted: bool = False
     records_written: int = 0
     more_records: int = 0
-    grouped: dict[SlotGroup, dict[bytes, Row]] = field(default_factory=dict)
-    copied: set[bytes] = field(default_factory=set)
-    implied: set[Key] = field(default_factory=set)
-    changed_counters: Counters = field(default_factory=dict)
-    _counters: dict[Column, _Counters] = field(default_factory=dict)
-    _key_records: dict[EntryKey, tuple[Row, ...]] = field(default_factory=dict)
+    grouped: dict[SlotGroup, dict[bytes, Row]] = {}
+    copied: set[bytes] = set()
+    implied: set[Key] = set()
+    changed_counters: Counters = {}
+    _counters: dict[Column, _Counters] = {}
+    _key_records: dict[EntryKey, tuple[Row, ...]] = {}
 
     # --- reading ---------------------------------------------------------------------------
 

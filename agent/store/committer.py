@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Protocol
+
+import msgspec
 
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import ReadSet
@@ -29,8 +30,7 @@ from agent.store.live_keys import LiveKeys
 from agent.store.snapshot import SqliteSnapshot
 
 
-@dataclass(slots=True)
-class Commit:
+class Commit(msgspec.Struct):
     """The result of a batch.
 
     state: the durable state after it.
@@ -50,10 +50,10 @@ class Commit:
     own: bool = False
     rows: int = 0
     cells: int = 0
-    alarms: Alarms = field(default_factory=Alarms)
-    outcomes: list[Outcome] = field(default_factory=list)
-    failures: list[str] = field(default_factory=list)
-    damaged: list[Key] = field(default_factory=list)
+    alarms: Alarms = msgspec.field(default_factory=Alarms)
+    outcomes: list[Outcome] = []
+    failures: list[str] = []
+    damaged: list[Key] = []
     replaced: Retirement | None = None
     mended: bool = False
 

@@ -65,7 +65,7 @@ class Recent(NamedTuple):
             outcome.standings,
             outcome.counters,
         )
-        batches = (*self.batches, newest)
+        batches = self.batches + (newest,)  # noqa: RUF005 -- unpacking would copy them twice
         first = max(0, len(batches) - BATCHES_MAX)
         while first < len(batches) and outcome.state.lsn - batches[first].start > ROWS_MAX:
             first += 1

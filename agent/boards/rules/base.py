@@ -126,8 +126,7 @@ class Cells(Protocol):
         """Whether a name was erased."""
 
 
-@dataclass(frozen=True, slots=True)
-class Writer:
+class Writer(msgspec.Struct, frozen=True):
     """The agent that writes, its clock, and its limits.
 
     inc: the incarnation that writes; incs: all incarnations known.
@@ -172,8 +171,7 @@ class Note(NamedTuple):
     superseded: tuple[str, ...] = ()
 
 
-@dataclass(slots=True)
-class Effect:
+class Effect(msgspec.Struct):
     """The changes that a group of entries makes to its board.
 
     hlc: the hybrid clock afterwards.
@@ -187,18 +185,17 @@ class Effect:
     """
 
     hlc: int
-    records: dict[Key, Value] = field(default_factory=dict)
-    values: dict[Key, Value] = field(default_factory=dict)
-    totals: dict[MemberKey, Total] = field(default_factory=dict)
-    counters: Counters = field(default_factory=dict)
-    implied: set[Key] = field(default_factory=set)
-    scores: list[dict[str, int]] = field(default_factory=list)
-    notes: dict[int, Note] = field(default_factory=dict)
-    refused: list[tuple[int, Refused]] = field(default_factory=list)
+    records: dict[Key, Value] = {}
+    values: dict[Key, Value] = {}
+    totals: dict[MemberKey, Total] = {}
+    counters: Counters = {}
+    implied: set[Key] = set()
+    scores: list[dict[str, int]] = []
+    notes: dict[int, Note] = {}
+    refused: list[tuple[int, Refused]] = []
 
 
-@dataclass(slots=True)
-class ReadSet:
+class ReadSet(msgspec.Struct):
     """What to load before a batch is applied: cells, totals and groups of slots.
 
     keyed: how many records the batch may write at the most.
@@ -206,13 +203,13 @@ class ReadSet:
     counters, keys: the own counters and idempotency keys of local entries, which are read in bulk.
     """
 
-    cells: set[Key] = field(default_factory=set)
-    totals: set[MemberKey] = field(default_factory=set)
-    groups: set[SlotGroup] = field(default_factory=set)
+    cells: set[Key] = set()
+    totals: set[MemberKey] = set()
+    groups: set[SlotGroup] = set()
     keyed: int = 0
-    incs: set[int] = field(default_factory=set)
-    counters: dict[Column, set[bytes]] = field(default_factory=dict)
-    keys: dict[Buckets, set[EntryKey]] = field(default_factory=dict)
+    incs: set[int] = set()
+    counters: dict[Column, set[bytes]] = {}
+    keys: dict[Buckets, set[EntryKey]] = {}
 
     def add(self, other: ReadSet) -> None:
         """Read what another set reads as well."""

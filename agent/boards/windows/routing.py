@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+import msgspec
+
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.series import NEVER_MS, Series, Window
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
@@ -85,8 +87,7 @@ class RouteCache:
     found: _Found = field(default_factory=_Found)
 
 
-@dataclass(slots=True)
-class WindowRouting:
+class WindowRouting(msgspec.Struct):
     """Finds the windows for the entries of one batch on one board.
 
     counted: the series of that board.
@@ -99,7 +100,7 @@ class WindowRouting:
     marks: RetentionMarks
     agent: str
     now_ms: int
-    cache: RouteCache = field(default_factory=RouteCache)
+    cache: RouteCache = msgspec.field(default_factory=RouteCache)
     _last: Routes = _NOWHERE
 
     def at(self, at_ms: int) -> Routes:
