@@ -78,6 +78,12 @@ def test_no_schema_makes_generators_invent_a_class() -> None:
         assert "properties" not in each or each in named
 
 
+def test_enums_in_requests_have_names() -> None:
+    for schema in DOCUMENT["components"]["schemas"].values():
+        if schema.get("additionalProperties") is False:  # only requests reject unknown fields
+            assert not [each for each in objects(schema) if "enum" in each], schema["title"]
+
+
 def test_only_peer_and_shard_routes_are_internal() -> None:
     declared = {tag["name"] for tag in DOCUMENT["tags"]}
     for path, operations in DOCUMENT["paths"].items():

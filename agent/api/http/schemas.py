@@ -13,6 +13,8 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agent.api.http.problem import Problem
+from agent.boards.definition import Order, Results, Rule, Ties
+from agent.boards.windows.series import Weekday
 from agent.entry import DecimalAmount, Score, Time
 from agent.service.answers import PageAnswer
 from agent.service.bulk_reads import AmongAnswer
@@ -24,13 +26,19 @@ Schema: TypeAlias = dict[str, Any]
 _REF = "#/components/schemas/{name}"
 _NULL = {"type": "null"}
 _FORMATS = {"integer": "int64", "number": "double"}
-_NAMED_UNIONS: dict[str, tuple[Any, str]] = {
+_SHARED: dict[str, tuple[Any, str]] = {
     "Score": (Score, "A number, or an object with a number per column on a board with `columns`."),
     "EntryScore": (
         DecimalAmount | dict[str, DecimalAmount],
         "The value of an entry: a number, or an object with a number per column.",
     ),
     "Timestamp": (Time, "RFC 3339 with an offset, or Unix milliseconds."),
+    # The generated C# client cannot omit an optional enum unless it has a name.
+    "Rule": (Rule, "How a board combines entries into a score."),
+    "Order": (Order, "Whether high or low scores rank first."),
+    "Ties": (Ties, "How equal scores are ranked."),
+    "ResultStorage": (Results, "Whether a board stores each result."),
+    "Weekday": (Weekday, "The first day of a week."),
 }
 # Of two that have a field, the later one gives its type. A top-N page's `previous` is always null.
 _READ_RESULTS = (PageAnswer, AmongAnswer, FinalMemberAnswer, Problem, MemberAnswer)
@@ -54,16 +62,14 @@ def either(condition: Schema, then: Schema, otherwise: Schema) -> Schema:
 def schemas_of(types: Sequence[Any]) -> tuple[list[Schema], dict[str, Schema]]:
     """Return the schema of each type, and the named schemas to which they refer."""
     schemas, structs = msgspec.json.schema_components([*types, *_READ_RESULTS], ref_template=_REF)
-    unions = {
-        name: _portable(msgspec.json.schema(kind), {}) for name, (kind, _) in _NAMED_UNIONS.items()
-    }
-    named = {name: _portable(schema, unions) for name, schema in structs.items()}
-    for name, (_, description) in _NAMED_UNIONS.items():
-        named[name] = {"description": description, **unions[name]}
+    shared = {name: _portable(msgspec.json.schema(kind), {}) for name, (kind, _) in _SHARED.items()}
+    named = {name: _portable(schema, shared) for name, schema in structs.items()}
+    for name, (_, description) in _SHARED.items():
+        named[name] = {"description": description, **shared[name]}
     named["ReadResult"] = _read_result(named)
     if "ReadsAnswer" in named:
         named["ReadsAnswer"]["properties"]["reads"]["items"] = reference("ReadResult")
-    return [_portable(each, unions) for each in schemas[: len(types)]], dict(sorted(named.items()))
+    return [_portable(each, shared) for each in schemas[: len(types)]], dict(sorted(named.items()))
 
 
 def _read_result(named: dict[str, Schema]) -> Schema:
@@ -79,8 +85,8 @@ def _read_result(named: dict[str, Schema]) -> Schema:
     }
 
 
-def _portable(schema: Schema, unions: dict[str, Schema]) -> Schema:
-    """Rewrite one of msgspec's schemas, referring to `unions` by name."""
+def _portable(schema: Schema, shared: dict[str, Schema]) -> Schema:
+    """Rewrite one of msgspec's schemas, referring to `shared` ones by name."""
     result = dict(schema)
     if "description" in result:
         result["description"] = re.sub(r"(?<!\n)\n(?!\n)", " ", result["description"])
@@ -89,34 +95,37 @@ def _portable(schema: Schema, unions: dict[str, Schema]) -> Schema:
         del result["default"]
     if "properties" in result:
         result["properties"] = {
-            name: _portable(child, unions) for name, child in result["properties"].items()
+            name: _portable(child, shared) for name, child in result["properties"].items()
         }
     for keyword in ("items", "additionalProperties"):
         if isinstance(result.get(keyword), dict):
-            result[keyword] = _portable(result[keyword], unions)
+            result[keyword] = _portable(result[keyword], shared)
     if "prefixItems" in result:  # a tuple, whose length `maxItems` also limits
-        result["prefixItems"] = [_portable(child, unions) for child in result["prefixItems"]]
+        result["prefixItems"] = [_portable(child, shared) for child in result["prefixItems"]]
         result["items"] = {}
     if "anyOf" in result:
-        return _union(result.pop("anyOf"), unions) | result
+        return _union(result.pop("anyOf"), shared) | result
     if result.pop("multipleOf", None) == 1:  # see `Whole`
         result["type"] = "integer"
     if "enum" in result and all(isinstance(value, str) for value in result["enum"]):
-        result["type"] = "string"
+        return _by_name({"type": "string", "enum": result.pop("enum")}, shared) | result
     return result | of_type(result["type"]) if "type" in result else result
 
 
-def _union(options: list[Schema], unions: dict[str, Schema]) -> Schema:
+def _union(options: list[Schema], shared: dict[str, Schema]) -> Schema:
     if _NULL in options:
-        return {"anyOf": [_union([each for each in options if each != _NULL], unions), _NULL]}
+        return {"anyOf": [_union([each for each in options if each != _NULL], shared), _NULL]}
     # A bare `int | float` is an integer that may be written as 10.0; see `Number` for fractions.
     if {"type": "integer"} in options and {"type": "number"} in options:
         options = [each for each in options if each != {"type": "number"}]
     elif of_type("number") in options:
         options = [each for each in options if each != {"type": "integer"}]
-    options = [_portable(each, unions) for each in options]
+    options = [_portable(each, shared) for each in options]
     if len(options) == 1:
         return options[0]
     first, second = options
-    union = either({"type": second["type"]}, second, first)
-    return next((reference(name) for name in unions if unions[name] == union), union)
+    return _by_name(either({"type": second["type"]}, second, first), shared)
+
+
+def _by_name(schema: Schema, shared: dict[str, Schema]) -> Schema:
+    return next((reference(name) for name in shared if shared[name] == schema), schema)

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /** Error types, and which errors are retryable. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

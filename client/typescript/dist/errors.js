@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";

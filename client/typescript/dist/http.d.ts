@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "./errors.js";
 /** The subset of `fetch` that the client uses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /** Streams rows to an import route in batches. */
 import type { components } from "../api.js";
 type Schemas = components["schemas"];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 import { Refused, passes } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /** Streams profiles to the batch route. */
 import type { components } from "../api.js";
 import { type Rows } from "./importing.js";

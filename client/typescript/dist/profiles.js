@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 import { Refused, passes } from "./errors.js";
 import { batches } from "./importing.js";
 const BATCH_PROFILES = 250; // stays below the limit on a request's `data`

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 import { Delivery, MemoryOutbox, made, randomKey } from "./delivery.js";
 import { BadCertificate, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { errorOf, send, unreachable } from "./http.js";

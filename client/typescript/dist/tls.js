@@ -1,4 +1,4 @@
-// Made by `make typescript` from 24b8042eca9cb2a0
+// Made by `make typescript` from 36a59f3989291ea3
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";

@@ -1,0 +1,155 @@
+"""Clients generated from the OpenAPI document work against real agents."""
+
+import asyncio
+import hashlib
+import json
+
+import pytest
+from tallyring import AsyncClient, TallyringError
+
+from cluster.local_ring.agent import AgentProcess
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
+from tests.integration.generated.toolchains import blocks, build_csharp, build_go, build_java, run
+from tests.unit.documents import fences, page
+from tests.waiting import eventually
+
+TOKEN = "game"
+LAST_WEEK, THIS_WEEK = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
+SCREEN_GUIDE = fences(page("docs/guides/leaderboard-screen.md"))
+XP = json.loads(next(each.body for each in SCREEN_GUIDE if each.info == "http").partition("\n")[2])
+# Each language's check program makes the same calls and prints these lines.
+EXPECTED = """\
+define true 134217727
+write 30
+retry true
+batch true 1 out_of_range
+rank 1 50 2026-11-30T12:59:00.000Z winner Bob
+page ann 2026-11-30T12:58:00.000Z true
+groups country:MX 1
+error 404 not_ranked true 2
+counter 6000000000
+explain 30 match-77 946684800000
+decimals 61.234 99.5
+columns 3 4
+top Bob Diaz 50 winner
+own 2 2 40
+friends ann eli
+country country:DE 1
+division promoted bob
+reward week:2026-W48 winner 3
+missing not_ranked
+final week:2026-W48 ann 2 podium
+ring eu
+"""
+
+
+@pytest.fixture(scope="module")
+def go_folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("go")
+
+
+@pytest.fixture(scope="module")
+def go(go_folder):
+    return build_go(go_folder)
+
+
+@pytest.fixture
+def java(tmp_path):
+    return build_java(tmp_path)
+
+
+@pytest.fixture
+def csharp(tmp_path):
+    return build_csharp(tmp_path)
+
+
+@pytest.fixture(params=["go", "java", "csharp"])
+def check_program(request):
+    return request.getfixturevalue(request.param)
+
+
+async def play(region, **scores):
+    countries = {"ann": "DE", "bob": "MX", "cy": "DE"}
+    entries = [
+        {"member": name, "add": score, "groups": {"country": countries[name], "league": "gold"}}
+        for name, score in scores.items()
+    ]
+    return await region.request("POST", "/v1/boards/xp/entries", {"entries": entries})
+
+
+async def certified(region):
+    async def windows():
+        return [final.window for final in await region.finals(board="xp")]
+
+    await eventually(windows, equals=["week:2026-W48"], poll_s=0.1)
+
+
+async def is_ready(region):
+    try:
+        return (await region.request("GET", "/readyz", None, {"for": "ranks"}))["ready"]
+    except TallyringError:
+        return False
+
+
+async def test_generated_client(check_program, tmp_path):
+    tokens = tmp_path / "tokens.toml"
+    tokens.write_text(
+        f'[[token]]\nname = "game"\nsha256 = "{hashlib.sha256(TOKEN.encode()).hexdigest()}"\n'
+        'scopes = ["read", "write", "admin"]\n'
+    )
+    settings = {"agent": {"clock": "manual"}, "auth": {"tokens_file": str(tokens)}}
+    async with LocalRing([], settings=settings) as ring:
+        agent = await ring.add("eu", start=False)  # the ring's own readiness check has no token
+        agent.process = AgentProcess(agent.config, agent.log)
+        async with AsyncClient(agent.url, token=TOKEN, timeout_s=60) as eu:
+            await eventually(lambda: is_ready(eu), poll_s=0.1)
+            await eu.request("POST", "/v1/clock", {"now": LAST_WEEK})
+            await eu.request("PUT", "/v1/boards/xp", XP)
+            await eu.set_profile("bob", "Bob Diaz")
+            await play(eu, ann=500, bob=400, cy=300)
+            await eu.request("POST", "/v1/clock", {"now": THIS_WEEK})
+            await certified(eu)
+            write = await play(eu, ann=40, bob=50)
+            await eu.request("GET", "/v1/boards/xp/entries", None, {"after": write["position"]})
+        output = await asyncio.to_thread(run, tmp_path, *check_program, agent.url, TOKEN)
+    assert output.splitlines() == EXPECTED.splitlines()
+
+
+@pytest.mark.usefixtures("go")
+async def test_go_example_fills_the_screen_and_fails_over(go_folder):
+    (source,) = blocks("Go", "go")
+
+    async def run_example(ring, month_day_hour):
+        """Run the example as if the time were that of the agents' manual clocks."""
+        now = f"time.Date(2026, {month_day_hour}, 0, 0, 0, time.UTC)"
+        (go_folder / "main.go").write_text(source.replace("time.Now()", now))
+        command = blocks("Go", "sh")[1].replace("http://127.0.0.1:7401", ring["eu"].url)
+        command = command.replace("http://127.0.0.1:7402", ring["us"].url)
+        return await asyncio.to_thread(run, go_folder, "sh", "-ec", command)
+
+    async with (
+        LocalRing(("eu", "us"), settings={"agent": {"clock": "manual"}}) as ring,
+        AsyncClient(ring["eu"].url, timeout_s=60) as eu,
+        AsyncClient(ring["us"].url, timeout_s=60) as us,
+    ):
+        for region in (eu, us):
+            await region.request("POST", "/v1/clock", {"now": LAST_WEEK})
+        await settled(ring)
+        assert [await run_example(ring, "11, 25, 12")] == blocks("Go", "text")
+        assert not (await eu.request("PUT", "/v1/boards/xp", XP))["changed"]
+
+        await settled(ring)
+        for region in (eu, us):
+            await region.request("POST", "/v1/clock", {"now": THIS_WEEK})
+        await certified(us)
+        await play(us, bob=50)
+        ring.kill("eu")
+        assert (await run_example(ring, "11, 30, 13")).splitlines() == [
+            *("Top 10:", "  1. bob 50", "  2. Ann Lee 30"),
+            'You: 2 of 2, band "podium"',
+            *("Friends:", "  1. Ann Lee 30"),
+            'Country: 1 of 1, band ""',
+            *('Division: 2 of 2, band "promoted"', "  1. bob 50"),
+            'Last week: 1 of 1, band "winner"',
+        ]
