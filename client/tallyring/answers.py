@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, is_dataclass
 from datetime import datetime
-from typing import Any, Literal, Required, TypeAlias, TypedDict, TypeVar
+from functools import cache, partial
+from typing import (
+    Any,
+    Literal,
+    Required,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from tallyring.errors import Refused
 
 Kind = TypeVar("Kind")
+Decoder: TypeAlias = Callable[[Any], object] | None
+"""Converts a JSON value; None if it needs no conversion."""
 
 Value: TypeAlias = int | Any
 """A returned score: an int, a float on boards with `decimals`, a dict on boards with `columns`."""
@@ -17,7 +30,10 @@ Value: TypeAlias = int | Any
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
-    """The result of a write.
+    """The result of a write. Iterating over it yields the result of each entry.
+
+    For several entries, `position`, `region` and `queued` describe the whole write, `entries` holds
+    their results, and the other fields describe the first.
 
     score: the member's new score, by window ID.
     position: the write's position, for `after=` on reads.
@@ -38,6 +54,10 @@ class Written:
     late: Sequence[str] = ()
     superseded: Sequence[str] = ()
     rounded: Mapping[str, str] | None = None
+    entries: Sequence[Written] = ()
+
+    def __iter__(self) -> Iterator[Written]:
+        return iter(self.entries or [self])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +73,31 @@ class Corrected(Written):
     at: datetime
     previous: Mapping[str, Value | None]
     skipped: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Retracted(Written):
+    """The result of retracting a result. Pass it as `after` like any other write.
+
+    score: the new score by window ID; None where no results remain.
+    changed: False if the result no longer counted, as after a retry.
+    windows: those in which it still counted.
+    """
+
+    changed: bool
+    windows: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredResult:
+    """A result on a board that keeps them. `at` is its event time."""
+
+    key: str
+    score: Value
+    at: datetime
+    accepted_at: datetime
+    data: Any = None
+    retracted: bool = False
 
 
 @dataclass(slots=True, kw_only=True)
@@ -132,10 +177,22 @@ class Read:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PreviousRank:
+    """A member's rank in the previous window, within its `group` there if one was requested."""
+
+    window: str
+    rank: int
+    score: Value
+    total: int
+    group: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rank(Read):
     """A member's rank; `neighbors` are those just ahead and behind.
 
     clamped: as in RankedEntry. If it is set, `exact` is False.
+    previous: set on request, if the member was ranked in the previous window and that is retained.
     """
 
     member: str
@@ -150,6 +207,7 @@ class Rank(Read):
     band: str | None = None
     clamped: bool = False
     profile: Profile | None = None
+    previous: PreviousRank | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,6 +239,49 @@ class Among(Page):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LiveUrl:
+    """A signed path and query of a live stream. Open `region + url` before `expires_at`.
+
+    region: the URL of the agent that signed it. Use its public address if that differs.
+    """
+
+    url: str
+    region: str
+    expires_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CurrentWindow:
+    """The open period of one of a board's windows. Times are None for `all`.
+
+    window: the period's ID; None if none is open.
+    next_reset: when the period ends, or else when the next one opens.
+    """
+
+    name: str
+    window: str | None = None
+    start: datetime | None = None
+    end: datetime | None = None
+    next_reset: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WindowState:
+    """A window that accepts entries until `closes_at`, and has ranks until `expires_at`.
+
+    waits_for: the agents that its certification is waiting for.
+    """
+
+    window: str
+    state: Literal["open", "closed", "settled", "frozen", "certified"]
+    start: datetime | None
+    end: datetime | None
+    closes_at: datetime | None
+    expires_at: datetime | None
+    waits_for: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Board:
     """A board and its definition with defaults filled in. `changed`: this call modified it."""
 
@@ -189,6 +290,7 @@ class Board:
     generation: int
     version: int
     changed: bool = False
+    windows: Sequence[CurrentWindow] = ()
 
 
 class Window(TypedDict, total=False):
@@ -276,35 +378,34 @@ class Definition(BoardOptions):
 
 
 def answer(kind: type[Kind], document: Mapping[str, Any]) -> Kind:
-    """Make an answer of its JSON; fields of newer agents are left out."""
-    names: Mapping[str, object] = kind.__dataclass_fields__  # type: ignore[attr-defined]
+    """Decode a response as a dataclass, by its type hints. Unknown fields are ignored."""
+    decoders = _decoders(kind)  # type: ignore[arg-type]
     return kind(
         **{
-            name: _READ[name](value) if name in _READ and value is not None else value
+            name: _decoded(decoders[name], value)
             for name, value in document.items()
-            if name in names
+            if name in decoders
         }
     )
 
 
-def _entries(documents: Sequence[Mapping[str, Any]]) -> list[RankedEntry]:
-    return [answer(RankedEntry, document) for document in documents]
+def _decoded(decode: Decoder, value: object) -> object:
+    return value if decode is None or value is None else decode(value)
 
 
-def _times(texts: Mapping[str, str | None]) -> dict[str, datetime | None]:
-    return {
-        region: None if text is None else datetime.fromisoformat(text)
-        for region, text in texts.items()
-    }
+@cache
+def _decoders(kind: type) -> dict[str, Decoder]:
+    return {name: _decoder(hint) for name, hint in get_type_hints(kind).items()}
 
 
-_READ: dict[str, Callable[[Any], object]] = {
-    "as_of": _times,
-    "at": datetime.fromisoformat,
-    "counted_at": datetime.fromisoformat,
-    "entries": _entries,
-    "neighbors": _entries,
-    "profile": lambda document: answer(Profile, document),
-    "reached_at": datetime.fromisoformat,
-}
-"""How fields are read that are more than JSON, by their names."""
+def _decoder(hint: Any) -> Decoder:
+    if hint is datetime:
+        return datetime.fromisoformat
+    if isinstance(hint, type) and is_dataclass(hint):
+        return partial(answer, hint)
+    decode = next(filter(None, map(_decoder, get_args(hint))), None)
+    if decode is not None and get_origin(hint) is Sequence:
+        return lambda items: [*map(decode, items)]
+    if decode is not None and get_origin(hint) is Mapping:
+        return lambda items: {name: _decoded(decode, item) for name, item in items.items()}
+    return decode  # of an optional type, if any

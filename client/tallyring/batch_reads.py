@@ -7,7 +7,7 @@ from typing import Any, Required, TypeAlias, TypedDict
 
 from tallyring.answers import Among, Page, Rank, answer
 from tallyring.errors import NotRanked, Refused, Unavailable, UnknownBoard, UnknownWindow, refusal
-from tallyring.finals import FinalRank, placed
+from tallyring.finals import FinalRank
 
 READS_PATH = "/v1/ranks"
 
@@ -22,6 +22,7 @@ class ReadRequest(TypedDict, total=False):
     window: str | None
     member: str
     neighbors: int
+    previous: bool
     members: Sequence[str]
     limit: int
     group: str | None
@@ -41,7 +42,7 @@ def result_of(document: Mapping[str, Any], *, includes_after: bool) -> ReadResul
         detail = f"the write of `after` has not arrived, and may change this: {error.detail}"
         return refusal({"code": "too_stale", "detail": detail, "definite": True}, 503)
     if "hash" in document:
-        return placed(FinalRank, document)
+        return answer(FinalRank, document)
     fields = {**document, "includes_after": includes_after}
     if "member" in document:
         return answer(Rank, fields)

@@ -23,6 +23,7 @@ class _AsyncResource(Protocol):
 
 
 Wrapped = TypeVar("Wrapped", bound=_AsyncResource)
+Wrapped_co = TypeVar("Wrapped_co", bound=_AsyncResource, covariant=True)
 
 
 def waits(
@@ -38,13 +39,13 @@ def waits(
     return call
 
 
-def _iterates(
-    method: Callable[Concatenate[AsyncClient, P], AsyncGenerator[T]],
-) -> Callable[Concatenate[Client, P], Iterator[T]]:
+def iterates(
+    method: Callable[Concatenate[Wrapped, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[Blocking[Wrapped], P], Iterator[T]]:
     """The same method, as an ordinary iterator."""
 
     @wraps(method)
-    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+    def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
         self._started()
         items = method(self._client, *args, **kwargs)
         taking: asyncio.Task[Any] | None = None
@@ -78,10 +79,10 @@ def _made_like(
     return wraps(kind.__init__)
 
 
-class Blocking(Generic[Wrapped]):
+class Blocking(Generic[Wrapped_co]):
     """Runs an asyncio client on a thread that starts on first use."""
 
-    def __init__(self, client: Wrapped) -> None:
+    def __init__(self, client: Wrapped_co) -> None:
         self._client = client
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop
@@ -157,6 +158,7 @@ class Client(Blocking[AsyncClient]):
 
     remove_score = waits(AsyncClient.remove_score)
     set_score = waits(AsyncClient.set_score)
+    retract_result = waits(AsyncClient.retract_result)
     import_scores = waits(AsyncClient.import_scores)
     import_results = waits(AsyncClient.import_results)
 
@@ -164,26 +166,40 @@ class Client(Blocking[AsyncClient]):
     set_profiles = waits(AsyncClient.set_profiles)
     delete_profile = waits(AsyncClient.delete_profile)
     profile = waits(AsyncClient.profile)
+    profiles = iterates(AsyncClient.profiles)
 
     rank = waits(AsyncClient.rank)
     rank_of_score = waits(AsyncClient.rank_of_score)
     top = waits(AsyncClient.top)
-    pages = _iterates(AsyncClient.pages)
-    live = _iterates(AsyncClient.live)
-    groups = _iterates(AsyncClient.groups)
+    pages = iterates(AsyncClient.pages)
+    live = iterates(AsyncClient.live)
+    live_url = waits(AsyncClient.live_url)
+    groups = iterates(AsyncClient.groups)
     among = waits(AsyncClient.among)
     read = waits(AsyncClient.read)
     final_rank = waits(AsyncClient.final_rank)
     final_top = waits(AsyncClient.final_top)
     finals = waits(AsyncClient.finals)
-    final_pages = _iterates(AsyncClient.final_pages)
+    final_pages = iterates(AsyncClient.final_pages)
+    late_changes = waits(AsyncClient.late_changes)
     counter = waits(AsyncClient.counter)
-    likes = _iterates(AsyncClient.likes)
+    likes = iterates(AsyncClient.likes)
     is_liked = waits(AsyncClient.is_liked)
+    results = iterates(AsyncClient.results)
+
+    explain = waits(AsyncClient.explain)
+    outliers = waits(AsyncClient.outliers)
+    ban = waits(AsyncClient.ban)
+    unban = waits(AsyncClient.unban)
+    ban_status = waits(AsyncClient.ban_status)
+    erase = waits(AsyncClient.erase)
+    erasure = waits(AsyncClient.erasure)
 
     define = waits(AsyncClient.define)
     update = waits(AsyncClient.update)
     board = waits(AsyncClient.board)
+    boards = iterates(AsyncClient.boards)
+    windows = iterates(AsyncClient.windows)
     request = waits(AsyncClient.request)
     flush = waits(AsyncClient.flush)
 

@@ -27,8 +27,8 @@ _FINAL_PROXY_STATUSES = frozenset({400, 401, 403, 407, 414, 431})
 class TallyringError(Exception):
     """Base class of all client errors.
 
-    entries: the entries of the failed write. Resend them unchanged to retry safely.
-    definite: True if nothing was stored; False if the outcome is unknown.
+    entries: those of a failed write that were not accepted. Resend them unchanged to retry safely.
+    definite: True if nothing was stored; False if that is unknown, or only some entries were.
     """
 
     entries: tuple[Entry, ...] = ()

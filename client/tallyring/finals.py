@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
-from tallyring.answers import Profile, Value, answer
+from tallyring.answers import Profile, RankedEntry, Value, answer
 from tallyring.errors import refusal
 
 
@@ -113,26 +113,42 @@ class Finals:
         return iter(self.finals)
 
 
-Placed = TypeVar("Placed", FinalEntry, FinalRank)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LateEntry:
+    """A member whose live score or groups differ from the certified ones.
+
+    final_groups, live_groups: its value in each grouping; set only if they differ.
+    """
+
+    member: str
+    final_score: Value | None
+    live_score: Value | None
+    reached_at: datetime | None = None
+    final_groups: Mapping[str, str] | None = None
+    live_groups: Mapping[str, str] | None = None
 
 
-def placed(kind: type[Placed], document: Mapping[str, Any]) -> Placed:
-    """Decode a row or a lookup with its groups."""
-    groups = {name: answer(GroupPlace, each) for name, each in document.get("groups", {}).items()}
-    return replace(answer(kind, document), groups=groups)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LateChanges:
+    """Changes since certification. `late` and `banned` count all pages of the two lists.
+
+    shown_max: how many items of each list can be read.
+    """
+
+    board: str
+    generation: int
+    window: str
+    version: int
+    hash: str
+    late: int
+    entries: Sequence[LateEntry]
+    banned: int
+    banned_entries: Sequence[RankedEntry]
+    offset: int
+    shown_max: int
 
 
 def final_page(document: Mapping[str, Any]) -> FinalPage:
     """Decode a page of final standings."""
     version = {name: document["certificate"][name] for name in ("version", "hash")}
-    page = answer(FinalPage, {**document, **version, "entries": ()})
-    return replace(page, entries=[placed(FinalEntry, each) for each in document["entries"]])
-
-
-def finals_page(document: Mapping[str, Any]) -> Finals:
-    """Decode a page of the feed."""
-    finals = [
-        answer(Final, {**each, "certified_at": datetime.fromisoformat(each["certified_at"])})
-        for each in document["finals"]
-    ]
-    return Finals(finals=finals, next=document["next"])
+    return answer(FinalPage, {**document, **version})

@@ -43,11 +43,16 @@ async def import_rows(
         summary.superseded += response["superseded"]
         for closed, count in response["closed"].items():
             summary.closed[closed] = summary.closed.get(closed, 0) + count
-        for problem in response["refused"]:
-            error = refusal(problem)
-            if isinstance(error, Unavailable):
-                error.definite = False  # other rows were stored
-                raise error
-            summary.refused[sent + problem["index"]] = error
+        add_refused(summary, response["refused"], sent)
         sent += len(batch)
     return summary
+
+
+def add_refused(summary: Imported, problems: list[dict[str, Any]], first_index: int) -> None:
+    """Record the rejected rows of one batch, or raise if one of them failed temporarily."""
+    for problem in problems:
+        error = refusal(problem)
+        if isinstance(error, Unavailable):
+            error.definite = False  # other rows were stored
+            raise error
+        summary.refused[first_index + problem["index"]] = error

@@ -81,7 +81,7 @@ class Call:
         self._regions = sorted(regions, key=lambda region: region.url != first)
         self.deadline = now + timeout_s  # may be changed between tries
         self._wait_max_s = wait_max_s
-        self._repeatable = repeatable
+        self.repeatable = repeatable  # may be changed between tries
         self._ranks = ranks
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
@@ -138,7 +138,7 @@ class Call:
         if not isinstance(self._error, NotReplicated):  # it tells the caller that a copy exists
             self._error = error
         self._is_definite = error.definite = self._is_definite and error.definite
-        if not (self._repeatable or error.definite):
+        if not (self.repeatable or error.definite):
             raise error
         match error:
             case BadCertificate():

@@ -11,6 +11,7 @@ from math import inf
 from time import monotonic
 from types import MappingProxyType
 from typing import Any
+from urllib.parse import quote
 
 import httpx2
 
@@ -264,6 +265,13 @@ class Transport:
     def call(self, timeout_s: float, **options: Any) -> Call:
         """The tries of a call that begins now; `options` are those of `Call`."""
         return Call(self._regions, monotonic(), timeout_s=timeout_s, **options)
+
+
+def path_of(*parts: str) -> str:
+    """The path of a resource, with each part escaped."""
+    quoted = (quote(part, safe="", errors="surrogatepass") for part in parts)
+    # Unescaped, a member named ".." would address its board.
+    return "/v1/" + "/".join({".": "%2E", "..": "%2E%2E"}.get(part, part) for part in quoted)
 
 
 def _given(query: Query) -> dict[str, str | int]:

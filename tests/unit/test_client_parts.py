@@ -248,7 +248,7 @@ def test_answers_that_no_agent_gave_are_told_apart() -> None:
 
 def test_answers_and_definitions_have_the_names_that_the_agents_give_them() -> None:
     for ours, theirs, own in (
-        (answers.Written, EntryAnswer, {"position", "region", "queued"}),
+        (answers.Written, EntryAnswer, {"position", "region", "queued", "entries"}),
         (answers.RankedEntry, RankedEntry, set()),
         (answers.Rank, MemberAnswer, {"includes_after"}),
         (answers.Page, PageAnswer, {"includes_after"}),

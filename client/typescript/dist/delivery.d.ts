@@ -1,4 +1,4 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,10 +1,12 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /** Error types, and which errors are retryable. */
-import type { components } from "../api.js";
-type Schemas = components["schemas"];
+import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
-/** Base class of client errors. After a failed write, pass `entry` to `write` to retry safely. */
+/** Base class of client errors. */
 export declare class TallyringError extends Error {
+    /** Those of a failed write that were not accepted. Pass them to `write` to retry safely. */
+    entries?: Entry[];
+    /** The first of `entries`. */
     entry?: Entry;
 }
 /** No region responded in time. */
@@ -26,4 +28,7 @@ export declare class Refused extends TallyringError {
 }
 /** Whether the request may succeed later or in another region. */
 export declare function passes(error: unknown): boolean;
-export {};
+/** The error of a problem document that arrived inside a successful response. */
+export declare function refusal(problem: Partial<Schemas["Problem"]>): Refused;
+/** The error of a read whose `after` write did not arrive in time. */
+export declare function late(): Refused;

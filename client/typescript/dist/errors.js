@@ -1,16 +1,19 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.
  */
 const PASSING = new Set([
     ...["rate_limited", "removed", "leaving", "fork"],
-    ...["busy", "internal", "not_counted", "rebuilding"],
+    ...["busy", "internal", "not_counted", "not_replicated", "rebuilding"],
 ]);
 /** These blame the request or its credentials. After any other proxy status, try another region. */
 const FINAL_PROXY_STATUSES = [400, 401, 403, 407, 414, 431];
-/** Base class of client errors. After a failed write, pass `entry` to `write` to retry safely. */
+/** Base class of client errors. */
 export class TallyringError extends Error {
+    /** Those of a failed write that were not accepted. Pass them to `write` to retry safely. */
+    entries;
+    /** The first of `entries`. */
     entry;
 }
 /** No region responded in time. */
@@ -43,4 +46,13 @@ export function passes(error) {
     if (!error.code)
         return !FINAL_PROXY_STATUSES.includes(error.status);
     return error.status >= 500 || PASSING.has(error.code);
+}
+/** The error of a problem document that arrived inside a successful response. */
+export function refusal(problem) {
+    return new Refused(problem, problem.status ?? 0, 1_000);
+}
+/** The error of a read whose `after` write did not arrive in time. */
+export function late() {
+    const problem = { code: "too_stale", detail: "timed out waiting for the write" };
+    return new Refused(problem, 503, 1_000);
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "./errors.js";
 /** The subset of `fetch` that the client uses. */
@@ -12,3 +12,9 @@ export declare function unreachable(url: string, cause: any): Unreachable;
 export declare function send(fetch: Fetch, url: string, request: RequestInit): Promise<Response>;
 /** Convert an unsuccessful response to an error. A proxy's error has no `code`, except 413. */
 export declare function errorOf(response: Response): Promise<TallyringError>;
+/** Server-sent events, as HTML defines them; also those without data, which are comments. */
+export declare function events(body: ReadableStream<Uint8Array>): AsyncGenerator<{
+    name: string;
+    id: string;
+    data: string;
+}>;

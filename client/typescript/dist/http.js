@@ -1,4 +1,4 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
@@ -64,4 +64,25 @@ export async function errorOf(response) {
     // The proxy's size limit is lower than the agent's, so smaller batches may pass.
     const code = status === 413 && { code: "too_large" };
     return new Refused({ detail, definite: true, ...code }, status, retryAfterMs);
+}
+/** Server-sent events, as HTML defines them; also those without data, which are comments. */
+export async function* events(body) {
+    const decoder = new TextDecoder();
+    let rest = "";
+    const reader = body.getReader(); // Safari has no `for await` here
+    for (;;) {
+        const { done, value } = await reader.read();
+        if (done)
+            return;
+        const blocks = (rest + decoder.decode(value, { stream: true })).split("\n\n");
+        rest = blocks.pop() ?? "";
+        for (const block of blocks) {
+            const fields = new Map(block.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
+            yield {
+                name: fields.get("event") ?? "",
+                id: fields.get("id") ?? "",
+                data: fields.get("data") ?? "",
+            };
+        }
+    }
 }

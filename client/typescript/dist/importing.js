@@ -1,5 +1,6 @@
-// Made by `make typescript` from 36a59f3989291ea3
-import { Refused, passes } from "./errors.js";
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Streams rows to an import route in batches. */
+import { passes, refusal } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */
 export async function importRows(post, rows, window) {
@@ -13,15 +14,17 @@ export async function importRows(post, rows, window) {
         sum.superseded += response.superseded;
         for (const [closed, count] of Object.entries(response.closed))
             sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
-        for (const problem of response.refused) {
-            const error = new Refused({ ...problem, definite: false }, 0, 1_000);
-            if (passes(error))
-                throw error;
-            sum.refused.push({ ...problem, index: sent + problem.index });
-        }
+        sum.refused.push(...rejectedRows(response.refused, sent));
         sent += batch.length;
     }
     return sum;
+}
+/** The rejected rows of one batch, by input position. Throws if one of them failed temporarily. */
+export function rejectedRows(problems, firstIndex) {
+    const error = problems.map((problem) => refusal({ ...problem, definite: false })).find(passes);
+    if (error)
+        throw error;
+    return problems.map((problem) => ({ ...problem, index: firstIndex + problem.index }));
 }
 /** Group rows into requests. */
 export async function* batches(rows, size = BATCH_ROWS) {

@@ -1,10 +1,10 @@
-// Made by `make typescript` from 36a59f3989291ea3
-/** Streams profiles to the batch route. */
-import type { components } from "../api.js";
+// Made by `make typescript` from c206ea3a1d3fb740
+import { FinalMethods } from "./finals.js";
 import { type Rows } from "./importing.js";
-type Schemas = components["schemas"];
+import type { After, Schemas } from "./types.js";
 type Summary = Schemas["ProfileSummary"];
 export type Profile = Schemas["Profile"];
+export type ListedProfile = Schemas["ListedProfile"];
 export type MemberProfile = Schemas["MemberProfile"];
 /** The result of setting or deleting a profile. Pass it as `after` like any other write. */
 export type ProfileWritten = Schemas["ProfileReceipt"] & {
@@ -12,6 +12,21 @@ export type ProfileWritten = Schemas["ProfileReceipt"] & {
 };
 /** Counts by outcome. Each `index` in `refused` counts from the start of the input. */
 export type ProfilesWritten = Pick<Summary, "changed" | "unchanged" | "superseded" | "refused">;
-/** Send all profiles and add up the responses. */
-export declare function sendProfiles(post: (profiles: object[]) => Promise<Summary>, rows: Rows<MemberProfile>): Promise<ProfilesWritten>;
+export declare class ProfileMethods extends FinalMethods {
+    /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
+    setProfile(member: string, name: string, given?: {
+        data?: unknown;
+        at?: number | string;
+    }): Promise<ProfileWritten>;
+    /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
+    setProfiles(rows: Rows<MemberProfile>): Promise<ProfilesWritten>;
+    /** Delete a member's profile and keep its scores. */
+    deleteProfile(member: string, given?: {
+        at?: number | string;
+    }): Promise<ProfileWritten>;
+    /** A member's profile; null if it has none. */
+    profile(member: string, given?: After): Promise<Profile | null>;
+    /** Yield every member that has a profile, with its profile. */
+    profiles(): AsyncGenerator<ListedProfile>;
+}
 export {};

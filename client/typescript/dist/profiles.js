@@ -1,23 +1,43 @@
-// Made by `make typescript` from 36a59f3989291ea3
-import { Refused, passes } from "./errors.js";
-import { batches } from "./importing.js";
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Reads and writes of profiles. */
+import { nullIf } from "./base.js";
+import { FinalMethods } from "./finals.js";
+import { batches, rejectedRows } from "./importing.js";
+import { path } from "./transport.js";
 const BATCH_PROFILES = 250; // stays below the limit on a request's `data`
-/** Send all profiles and add up the responses. */
-export async function sendProfiles(post, rows) {
-    const sum = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
-    let sent = 0;
-    for await (const batch of batches(rows, BATCH_PROFILES)) {
-        const response = await post(batch);
-        sum.changed += response.changed;
-        sum.unchanged += response.unchanged;
-        sum.superseded += response.superseded;
-        for (const problem of response.refused) {
-            const error = new Refused({ ...problem, definite: false }, 0, 1_000);
-            if (passes(error))
-                throw error;
-            sum.refused.push({ ...problem, index: sent + problem.index });
-        }
-        sent += batch.length;
+export class ProfileMethods extends FinalMethods {
+    /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
+    async setProfile(member, name, given = {}) {
+        const body = { name, data: given.data, at: given.at };
+        return this.requestWithRegion("PUT", path("profiles", member), { body });
     }
-    return sum;
+    /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
+    async setProfiles(rows) {
+        const sum = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
+        let sent = 0;
+        for await (const profiles of batches(rows, BATCH_PROFILES)) {
+            const options = { body: { profiles }, query: { partial: true } };
+            const response = await this.request("POST", "/v1/profiles", options);
+            sum.changed += response.changed;
+            sum.unchanged += response.unchanged;
+            sum.superseded += response.superseded;
+            sum.refused.push(...rejectedRows(response.refused, sent));
+            sent += profiles.length;
+        }
+        return sum;
+    }
+    /** Delete a member's profile and keep its scores. */
+    async deleteProfile(member, given = {}) {
+        return this.requestWithRegion("DELETE", path("profiles", member), { query: { at: given.at } });
+    }
+    /** A member's profile; null if it has none. */
+    async profile(member, given = {}) {
+        const request = this.transport.read(given, "GET", path("profiles", member), {}, false);
+        const profile = await nullIf("unknown_profile", request);
+        return profile && { name: profile.name, data: profile.data };
+    }
+    /** Yield every member that has a profile, with its profile. */
+    profiles() {
+        return this.itemsByCursor("/v1/profiles", "profiles");
+    }
 }

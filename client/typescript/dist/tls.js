@@ -1,4 +1,4 @@
-// Made by `make typescript` from 36a59f3989291ea3
+// Made by `make typescript` from c206ea3a1d3fb740
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";

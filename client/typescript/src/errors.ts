@@ -1,7 +1,6 @@
 /** Error types, and which errors are retryable. */
-import type { components } from "../api.js";
+import type { Schemas } from "./types.js";
 
-type Schemas = components["schemas"];
 export type Entry = Schemas["BoardEntry"];
 
 /**
@@ -10,13 +9,16 @@ export type Entry = Schemas["BoardEntry"];
  */
 const PASSING = new Set([
   ...["rate_limited", "removed", "leaving", "fork"],
-  ...["busy", "internal", "not_counted", "rebuilding"],
+  ...["busy", "internal", "not_counted", "not_replicated", "rebuilding"],
 ]);
 /** These blame the request or its credentials. After any other proxy status, try another region. */
 const FINAL_PROXY_STATUSES = [400, 401, 403, 407, 414, 431];
 
-/** Base class of client errors. After a failed write, pass `entry` to `write` to retry safely. */
+/** Base class of client errors. */
 export class TallyringError extends Error {
+  /** Those of a failed write that were not accepted. Pass them to `write` to retry safely. */
+  entries?: Entry[];
+  /** The first of `entries`. */
   entry?: Entry;
 }
 
@@ -48,4 +50,15 @@ export function passes(error: unknown): boolean {
   if (!(error instanceof Refused)) return error instanceof Unreachable;
   if (!error.code) return !FINAL_PROXY_STATUSES.includes(error.status);
   return error.status >= 500 || PASSING.has(error.code);
+}
+
+/** The error of a problem document that arrived inside a successful response. */
+export function refusal(problem: Partial<Schemas["Problem"]>): Refused {
+  return new Refused(problem, problem.status ?? 0, 1_000);
+}
+
+/** The error of a read whose `after` write did not arrive in time. */
+export function late(): Refused {
+  const problem = { code: "too_stale", detail: "timed out waiting for the write" };
+  return new Refused(problem, 503, 1_000);
 }

@@ -67,3 +67,28 @@ export async function errorOf(response: Response): Promise<TallyringError> {
   const code = status === 413 && { code: "too_large" as const };
   return new Refused({ detail, definite: true, ...code }, status, retryAfterMs);
 }
+
+/** Server-sent events, as HTML defines them; also those without data, which are comments. */
+export async function* events(
+  body: ReadableStream<Uint8Array>,
+): AsyncGenerator<{ name: string; id: string; data: string }> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  const reader = body.getReader(); // Safari has no `for await` here
+  for (;;) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const blocks = (rest + decoder.decode(value, { stream: true })).split("\n\n");
+    rest = blocks.pop() ?? "";
+    for (const block of blocks) {
+      const fields = new Map(
+        block.split("\n").map((line) => line.split(/: ?(.*)/s, 2) as [string, string]),
+      );
+      yield {
+        name: fields.get("event") ?? "",
+        id: fields.get("id") ?? "",
+        data: fields.get("data") ?? "",
+      };
+    }
+  }
+}

@@ -1,8 +1,8 @@
 /** Streams rows to an import route in batches. */
-import type { components } from "../api.js";
-import { Refused, passes } from "./errors.js";
+import { passes, refusal } from "./errors.js";
+import type { Schemas } from "./types.js";
 
-type Schemas = components["schemas"];
+type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 /** Row counts of an import. Each `index` in `refused` counts from the start of the input. */
@@ -26,14 +26,17 @@ export async function importRows(
     sum.superseded += response.superseded;
     for (const [closed, count] of Object.entries(response.closed))
       sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
-    for (const problem of response.refused) {
-      const error = new Refused({ ...problem, definite: false }, 0, 1_000);
-      if (passes(error)) throw error;
-      sum.refused.push({ ...problem, index: sent + problem.index });
-    }
+    sum.refused.push(...rejectedRows(response.refused, sent));
     sent += batch.length;
   }
   return sum;
+}
+
+/** The rejected rows of one batch, by input position. Throws if one of them failed temporarily. */
+export function rejectedRows(problems: Problem[], firstIndex: number): Problem[] {
+  const error = problems.map((problem) => refusal({ ...problem, definite: false })).find(passes);
+  if (error) throw error;
+  return problems.map((problem) => ({ ...problem, index: firstIndex + problem.index }));
 }
 
 /** Group rows into requests. */

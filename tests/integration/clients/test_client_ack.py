@@ -1,7 +1,5 @@
 """Both clients can wait for a second region, and the TypeScript README's example runs."""
 
-import asyncio
-
 import aiohttp
 import pytest
 import pytest_asyncio
@@ -9,14 +7,12 @@ from tallyring import AsyncClient, Entry, NotReplicated, Unreachable
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
-from tests.integration.clients.test_client_typescript import NODE
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import all_met
-from tests.unit.client_types import FOLDER
+from tests.integration.fixtures.node_rig import needs_node, node
 from tests.unit.documents import fences, page
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-needs_node = pytest.mark.skipif(NODE is None, reason="node is not installed")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -32,20 +28,6 @@ async def urls():
         async with AsyncClient(alone["ap"].url, timeout_s=60) as game:
             await game.define("hot", rule="trend")
         yield ring["eu"].url, alone["ap"].url, f"http://127.0.0.1:{free_port()}"
-
-
-async def node(*arguments):
-    process = await asyncio.create_subprocess_exec(
-        NODE, *arguments, cwd=FOLDER, stdout=asyncio.subprocess.PIPE
-    )
-    try:
-        output, _ = await process.communicate()
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-    assert process.returncode == 0, output.decode()
-    return output.decode()
 
 
 async def test_an_unconfirmed_write_raises_and_counts_once(urls, tmp_path):
@@ -86,7 +68,7 @@ async def test_typescript(urls):
 
 @needs_node
 async def test_typescript_readme_example(urls, tmp_path):
-    (example,) = fences(page("client/typescript/README.md"))
+    (example,) = (each for each in fences(page("client/typescript/README.md")) if each.info == "js")
     script = example.body.replace("results.outbox", str(tmp_path / "outbox"))
     for shown in ("http://127.0.0.1:7401", "http://127.0.0.1:7402"):
         script = script.replace(shown, urls[0])

@@ -7,8 +7,10 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from datetime import datetime
 
-from tallyring import AsyncClient
+import pytest
+from tallyring import AsyncClient, Client
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -17,6 +19,7 @@ from tests.waiting import eventually
 
 BLOCKS = fences(page("docs/guides/leaderboard-screen.md"))
 WEEK = "week:2026-W48"
+WEDNESDAY, MONDAY = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
 ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
@@ -24,18 +27,34 @@ PAID = [("ann", 0, 100), ("bob", 0, 20), ("cy", 0, 20)]
 TIERS = {"ann": "gold", "bob": "gold", "cy": "silver", "dee": "bronze", "eli": "bronze"}
 
 
+def blocks(info):
+    return [each.body for each in BLOCKS if each.info == info]
+
+
 def block(info):
-    (body,) = (each.body for each in BLOCKS if each.info == info)
+    (body,) = blocks(info)
     return body
 
 
-def requests():
-    for each in BLOCKS:
-        if each.info == "http":
-            line, _, body = each.body.partition("\n")
-            method, target = line.split()
-            path, _, query = target.partition("?")
-            yield method, path, json.loads(body), dict([query.split("=")] if query else [])
+DEFINE, WRITE, SCREEN, PAYOUT = blocks("python")
+SCREEN_OUTPUT, PAYOUT_OUTPUT = blocks("text")
+
+
+def screen_request():
+    line, _, body = block("http").partition("\n")
+    method, target = line.split()
+    path, _, query = target.partition("?")
+    return method, path, json.loads(body), dict([query.split("=")])
+
+
+async def run_script(ring, monkeypatch, now, *parts):
+    """Run examples of the guide at the agents' manual time, and return their output."""
+    lines, now_s = [], datetime.fromisoformat(now).timestamp()
+    names = {"print": lambda *words: lines.append(" ".join(words) + "\n")}
+    with Client(ring["eu"].url, timeout_s=60, after_s=30, clock=lambda: now_s) as game:
+        monkeypatch.setattr("tallyring.Client", lambda _: game)
+        await asyncio.to_thread(exec, "\n".join(parts), names)
+    return "".join(lines)
 
 
 def entry(member, amount, **groups):
@@ -47,7 +66,7 @@ class Job:
 
     def __init__(self, folder, ring):
         self._folder = folder
-        (folder / "payout.py").write_text(block("python"))
+        (folder / "payout.py").write_text(PAYOUT)
         urls = {"http://127.0.0.1:7401": ring["eu"].url, "http://127.0.0.1:7402": ring["us"].url}
         self._arguments = [urls.get(word, word) for word in shlex.split(block("sh"))[1:]]
 
@@ -91,17 +110,27 @@ async def set_clocks(regions, now):
         await region.request("POST", "/v1/clock", {"now": now})
 
 
-async def test_the_screen_and_the_payout_job(tmp_path):
-    define, profile, result, screen = requests()
+@pytest.mark.asyncio(loop_scope="module")
+async def test_the_script_runs_on_a_new_board(api):
+    script = DEFINE + WRITE + SCREEN
+    for url in ("http://127.0.0.1:7401", "http://127.0.0.1:7402"):
+        script = script.replace(url, api.url)
+    lines = []
+    await asyncio.to_thread(exec, script, {"print": lambda *words: lines.append(words)})
+    assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
+    assert lines[-1] == ("Last week:", "not_certified")
+
+
+async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
+    screen = screen_request()
     async with (
         LocalRing(("eu", "us"), settings={"agent": {"clock": "manual"}}) as ring,
         AsyncClient(ring["eu"].url, timeout_s=60) as eu,
         AsyncClient(ring["us"].url, timeout_s=60) as us,
     ):
-        await set_clocks((eu, us), "2026-11-25T12:00:00Z")
+        await set_clocks((eu, us), WEDNESDAY)
         await settled(ring)
-        await eu.request(*define)
-        await eu.request(*profile)
+        await run_script(ring, monkeypatch, WEDNESDAY, DEFINE)
         for member, name in (("bob", "Bob Diaz"), ("cy", "Cy Weber")):
             await eu.request("PUT", f"/v1/profiles/{member}", {"name": name})
         entries = [entry(name, score, league="silver") for name, score in LAST_WEEK.items()]
@@ -116,20 +145,21 @@ async def test_the_screen_and_the_payout_job(tmp_path):
         await eventually(screen_errors, equals=[None] * 5 + ["not_certified"], poll_s=0.1)
 
         # Ann plays before her new tier is known.
-        await set_clocks((eu, us), "2026-11-30T13:00:00Z")
+        await set_clocks((eu, us), MONDAY)
         await eu.request("POST", ENTRIES, entry("ann", 10))
         await listed(eu, 0)
         await listed(us, 0)
 
         assert await job.crash("INSERT ON payments WHEN new.member = 'cy'") == ""
         assert (job.payments(), job.tiers()) == ([], {})
-        assert await job.crash("INSERT ON progress") == block("text")
+        assert await job.crash("INSERT ON progress") == PAYOUT_OUTPUT
         assert await job.run() == f"{WEEK} version 0: already applied\n"
         assert (job.payments(), job.tiers()) == (PAID, TIERS)
 
-        await eu.request(*result)
         for member, amount in (("bob", 50), ("cy", 20)):
             await eu.request("POST", ENTRIES, entry(member, amount, league=TIERS[member]))
+        await settled(ring)
+        assert await run_script(ring, monkeypatch, MONDAY, DEFINE, WRITE, SCREEN) == SCREEN_OUTPUT
 
         async def screen_differences():
             return differences(json.loads(block("json")), await us.request(*screen))

@@ -1,0 +1,47 @@
+"""Definitions of boards, and their windows."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable
+from typing import Unpack
+
+from tallyring.answers import Board, BoardOptions, Definition, Window, WindowState, answer
+from tallyring.methods.base import BaseClient
+from tallyring.transport import path_of
+
+
+class BoardMethods(BaseClient):
+    """Boards. Changing one requires the admin scope."""
+
+    async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
+        """Create a board or replace its definition. Repeating a definition has no effect."""
+        body = {**definition, "windows": _windows(definition.get("windows", ["all"]))}
+        return answer(Board, await self.request("PUT", path_of("boards", board), body))
+
+    async def update(self, board: str, **changes: Unpack[BoardOptions]) -> Board:
+        """Change only the named fields. None restores a default; `windows` replaces the list."""
+        body = dict(changes)
+        if windows := changes.get("windows"):
+            body["windows"] = _windows(windows)
+        return answer(Board, await self.request("PATCH", path_of("boards", board), body))
+
+    async def board(self, board: str) -> Board:
+        """A board's definition and current windows."""
+        return answer(Board, await self._get({}, "boards", board))
+
+    async def boards(self) -> AsyncGenerator[Board]:
+        """Yield the boards that the token can access, in name order."""
+        async for board in self._items_by_offset("/v1/boards", "boards", {}):
+            yield answer(Board, board)
+
+    async def windows(
+        self, board: str, *, generation: int | None = None
+    ) -> AsyncGenerator[WindowState]:
+        """Yield a board's open and past windows, in definition order and then newest first."""
+        path = path_of("boards", board, "windows")
+        async for window in self._items_by_offset(path, "windows", {"generation": generation}):
+            yield answer(WindowState, window)
+
+
+def _windows(windows: Iterable[str | Window]) -> list[Window]:
+    return [{"name": window} if isinstance(window, str) else window for window in windows]

@@ -1,0 +1,109 @@
+"""Corrections, retractions and imports of scores."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from functools import partial
+
+from tallyring.answers import Corrected, Imported, Retracted, answer
+from tallyring.entry import Score, json_score, unix_ms
+from tallyring.importing import Result, import_rows
+from tallyring.methods.base import BaseClient, given
+from tallyring.transport import Query, path_of
+
+
+class CorrectionMethods(BaseClient):
+    """Changes of stored scores. They are retried, but never queued in the outbox."""
+
+    _correction_us = 0
+
+    async def remove_score(
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        reason: str | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+    ) -> Corrected:
+        """Remove a member's score from one window, or by default from all open windows.
+
+        Corrections are ordered by `at`, then `key`. They are never queued in the outbox.
+        """
+        query = {"window": window, "reason": reason, **self._correction_id(at, key)}
+        return await self._correct("DELETE", board, member, None, query)
+
+    async def set_score(
+        self,
+        board: str,
+        member: str,
+        score: Score,
+        *,
+        reason: str,
+        window: str | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+    ) -> Corrected:
+        """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
+        body = {"score": json_score(score), "reason": reason, **self._correction_id(at, key)}
+        return await self._correct("PUT", board, member, body, {"window": window})
+
+    async def retract_result(self, board: str, member: str, key: str) -> Retracted:
+        """Permanently retract a result on a `results="keep"` board. Requires the admin scope."""
+        path = path_of("boards", board, "results", member, key)
+        return answer(Retracted, await self._request_with_region("DELETE", path, None, {}))
+
+    async def import_scores(
+        self,
+        board: str,
+        scores: Mapping[str, Score] | Iterable[tuple[str, Score]],
+        *,
+        window: str = "all",
+        groups: Mapping[str, Mapping[str, str | None]] | None = None,
+        dry_run: bool = False,
+    ) -> Imported:
+        """Import current scores, by member, into one window. Requires the admin scope.
+
+        Rejected rows are returned in `refused`. After an exception, earlier rows may be stored;
+        repeating an import counts each row once. `groups` holds the members' groups, by member.
+        """
+        pairs = scores.items() if isinstance(scores, Mapping) else scores
+        rows = (
+            {
+                "member": member,
+                "score": json_score(score),
+                **given(groups=(groups or {}).get(member)),
+            }
+            for member, score in pairs
+        )
+        post = partial(self.request, "POST", path_of("boards", board, "import", "scores"))
+        return await import_rows(post, rows, window, dry_run=dry_run)
+
+    async def import_results(
+        self, board: str, results: Iterable[Result], *, dry_run: bool = False
+    ) -> Imported:
+        """Like `import_scores`, for dated results on `best`, `latest` and result-keeping boards."""
+        rows = (
+            {**row, "score": json_score(row["score"]), "at": unix_ms(row["at"])} for row in results
+        )
+        post = partial(self.request, "POST", path_of("boards", board, "import", "results"))
+        return await import_rows(post, rows, None, dry_run=dry_run)
+
+    def _correction_id(self, at: datetime | int | None, key: str | None) -> dict[str, str | int]:
+        """Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`."""
+        self._correction_us = max(self._correction_us + 1, time.time_ns() // 1000)
+        now_ms = round(self._clock() * 1000) if self._clock else time.time_ns() // 1_000_000
+        return {
+            "at": now_ms if at is None else unix_ms(at),
+            "key": f"{self._correction_us}-{secrets.token_hex(8)}" if key is None else key,
+        }
+
+    async def _correct(
+        self, method: str, board: str, member: str, body: object, query: Query
+    ) -> Corrected:
+        path = path_of("boards", board, "entries", member)
+        return answer(Corrected, await self._request_with_region(method, path, body, query))

@@ -1,0 +1,83 @@
+"""Investigation of suspicious scores, bans and erasures."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from tallyring.answers import Written, answer
+from tallyring.entry import unix_ms
+from tallyring.errors import Refused
+from tallyring.methods.base import BaseClient, given
+from tallyring.moderation import Ban, BanWritten, Erasure, Explanation, Outliers
+from tallyring.transport import path_of
+
+
+class ModerationMethods(BaseClient):
+    """Bans and erasures require the admin scope. They are retried, but never queued."""
+
+    async def explain(
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> Explanation:
+        """What a member's score consists of, or why it is not ranked."""
+        path, query = path_of("explain", board, member), {"window": window}
+        return answer(Explanation, await self._read(after, "GET", path, query, ranks=False))
+
+    async def outliers(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = 100,
+        offset: int = 0,
+        after: Written | str | None = None,
+    ) -> Outliers:
+        """A page of the scores that are far better than the rest, best first."""
+        path = path_of("boards", board, "outliers")
+        query = {"window": window, "limit": limit, "offset": offset}
+        return answer(Outliers, await self._read(after, "GET", path, query))
+
+    async def ban(
+        self,
+        member: str,
+        *,
+        board: str | None = None,
+        reason: str | None = None,
+        until: datetime | int | None = None,
+    ) -> BanWritten:
+        """Hide a member on one board, or by default on all. Its scores are kept."""
+        body = given(reason=reason, until=None if until is None else unix_ms(until))
+        path = _ban_path(member, board)
+        return answer(BanWritten, await self._request_with_region("PUT", path, body, {}))
+
+    async def unban(
+        self, member: str, *, board: str | None = None, reason: str | None = None
+    ) -> BanWritten:
+        """Lift a member's ban on one board, or by default its global ban."""
+        path, query = _ban_path(member, board), {"reason": reason}
+        return answer(BanWritten, await self._request_with_region("DELETE", path, None, query))
+
+    async def ban_status(self, member: str, *, board: str | None = None) -> Ban:
+        """A member's ban on one board, or by default its global ban."""
+        return answer(Ban, await self.request("GET", _ban_path(member, board)))
+
+    async def erase(self, member: str) -> Erasure:
+        """Erase a member in every region, and permanently block its name."""
+        return answer(Erasure, await self.request("DELETE", path_of("members", member)))
+
+    async def erasure(self, member: str) -> Erasure | None:
+        """The progress of an erasure; None if the responding region knows of none."""
+        try:
+            return answer(Erasure, await self._get({}, "members", member))
+        except Refused as error:
+            if error.code != "not_erased":
+                raise
+            return None
+
+
+def _ban_path(member: str, board: str | None) -> str:
+    return path_of("bans", member) if board is None else path_of("boards", board, "bans", member)

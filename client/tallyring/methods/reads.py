@@ -1,0 +1,244 @@
+"""Reads of current ranks, counters, likes and stored results."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
+
+from tallyring.answers import (
+    Among,
+    GroupSize,
+    LiveUrl,
+    Page,
+    Rank,
+    ScoreRank,
+    StoredResult,
+    Written,
+    answer,
+)
+from tallyring.batch_reads import READS_PATH, ReadRequest, ReadResult, result_of
+from tallyring.entry import Score, json_score
+from tallyring.methods.base import PAGE, BaseClient, flag
+from tallyring.transport import Query, path_of
+
+
+class ReadMethods(BaseClient):
+    """Reads that accept a write's result as `after`."""
+
+    async def rank(  # noqa: PLR0913 -- keyword-only options
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        around: int = 0,
+        group: str | None = None,
+        previous: bool = False,
+        exact: bool | None = None,
+        details: bool = True,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> Rank:
+        """A member's rank, with `around` neighbors on each side.
+
+        Args:
+            previous: add its rank in the previous window.
+            exact: False allows an estimate far down a sharded board, and True forbids one. By
+                default, ranks are estimated only during overload.
+            details: False is faster: it omits `data` and rounds `reached_at` to the tie resolution.
+
+        Raises:
+            NotRanked: it is not in this window. `document["previous"]` has the previous rank.
+        """
+        query = {
+            "window": window,
+            "profiles": flag(profiles),
+            "neighbors": around,
+            "group": group,
+            "previous": flag(previous),
+            "exact": None if exact is None else str(exact).lower(),
+            "details": None if details else "false",
+        }
+        path = path_of("boards", board, "entries", member)
+        return answer(Rank, await self._read(after, "GET", path, query))
+
+    async def rank_of_score(
+        self,
+        board: str,
+        score: Score,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> ScoreRank:
+        """The rank that a score would have, without writing it."""
+        text = json_score(score)
+        if isinstance(text, dict):
+            text = ",".join(f"{name}={value}" for name, value in text.items())
+        path, query = path_of("boards", board, "rank"), {"window": window, "score": str(text)}
+        return answer(ScoreRank, await self._read(after, "GET", path, query))
+
+    async def top(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = 10,
+        offset: int = 0,
+        group: str | None = None,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> Page:
+        """Return the best `limit` members, skipping the first `offset`."""
+        query = {
+            "window": window,
+            "profiles": flag(profiles),
+            "limit": limit,
+            "offset": offset,
+            "group": group,
+        }
+        return answer(
+            Page, await self._read(after, "GET", path_of("boards", board, "entries"), query)
+        )
+
+    async def pages(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = PAGE,
+        group: str | None = None,
+        profiles: bool = False,
+    ) -> AsyncGenerator[Page]:
+        """Yield all pages, best first. A member whose score does not change appears once."""
+        page = await self.top(board, window=window, limit=limit, group=group, profiles=profiles)
+        yield page
+        while page.next is not None:
+            query: Query = {
+                "window": page.window,
+                "limit": limit,
+                "cursor": page.next,
+                "group": group,
+                "profiles": flag(profiles),
+            }
+            path = path_of("boards", board, "entries")
+            page = answer(Page, await self._read(None, "GET", path, query))
+            yield page
+
+    async def live(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = 10,
+        group: str | None = None,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[Page]:
+        """Yield the top page now and on every change, failing over between regions."""
+        self._started()
+        query, path = (
+            {"window": window, "profiles": flag(profiles), "limit": limit, "group": group},
+            path_of("boards", board, "live"),
+        )
+        stream = self._transport.stream(path, query, after, self._after_s)
+        async with aclosing(stream) as documents:
+            async for document, includes in documents:
+                yield answer(Page, {**document, "includes_after": includes})
+
+    async def live_url(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        limit: int = 10,
+        group: str | None = None,
+        profiles: bool = False,
+    ) -> LiveUrl:
+        """A short-lived URL of the `live` stream that a browser can open without a token."""
+        query = {"window": window, "profiles": flag(profiles), "limit": limit, "group": group}
+        path = path_of("boards", board, "live")
+        return answer(LiveUrl, await self._request_with_region("POST", path, None, query))
+
+    async def groups(
+        self,
+        board: str,
+        grouping: str,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[GroupSize]:
+        """Yield the groups of a grouping with their sizes, in the order of their values."""
+        path = path_of("boards", board, "groups", grouping)
+        async for group in self._items_by_cursor(path, "groups", window, after, ranks=True):
+            yield answer(GroupSize, group)
+
+    async def among(
+        self,
+        board: str,
+        members: Iterable[str],
+        *,
+        window: str | None = None,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> Among:
+        """Rank up to 5,000 members among themselves, such as friends or a clan."""
+        path, body = path_of("boards", board, "among"), {"members": list(members)}
+        query = {"window": window, "profiles": flag(profiles)}
+        return answer(Among, await self._read(after, "POST", path, query, body))
+
+    async def read(
+        self,
+        reads: Iterable[ReadRequest],
+        *,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> list[ReadResult]:
+        """Send up to 100 reads in one request. A read that fails is returned as its error."""
+        query, body = {"profiles": flag(profiles)}, {"reads": list(reads)}
+        batch = await self._read(after, "POST", READS_PATH, query, body)
+        return [result_of(each, includes_after=batch["includes_after"]) for each in batch["reads"]]
+
+    async def counter(self, name: str, *, after: Written | str | None = None) -> int:
+        """A counter's value; 0 if it was never written."""
+        answered = await self._read(after, "GET", path_of("counters", name), {}, ranks=False)
+        return int(answered["value"])
+
+    async def likes(
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[str]:
+        """Yield the actors who like a member, in name order. `rank(...).score` counts them."""
+        path = path_of("boards", board, "actors", member)
+        async for actor in self._items_by_cursor(path, "actors", window, after):
+            yield actor
+
+    async def is_liked(
+        self,
+        board: str,
+        member: str,
+        actor: str,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> bool:
+        """Whether an actor likes a member."""
+        path = path_of("boards", board, "actors", member, actor)
+        answered = await self._read(after, "GET", path, {"window": window}, ranks=False)
+        return bool(answered["present"])
+
+    async def results(
+        self,
+        board: str,
+        member: str,
+        *,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[StoredResult]:
+        """Yield a member's results on a board with `results="keep"`, in key order."""
+        path = path_of("boards", board, "results", member)
+        async for result in self._items_by_cursor(path, "results", window, after):
+            yield answer(StoredResult, result)

@@ -1,0 +1,162 @@
+"""Writes of entries: immediate, queued and tallied."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
+from math import inf
+from typing import Any
+
+from tallyring.answers import Written
+from tallyring.entry import COUNTERS, Entry, Score, apply_clock
+from tallyring.errors import TallyringError, Unavailable, Unreachable
+from tallyring.methods.base import BaseClient, given
+from tallyring.sender import Ack, PendingWrite
+from tallyring.tally import Tally
+
+OUTBOX_AFTER_S = 1.0  # with an outbox a write waits no longer than this for a region to come back
+
+
+class WriteMethods(BaseClient):
+    """Scores, likes and counters."""
+
+    async def add(
+        self,
+        board: str,
+        member: str,
+        amount: Score = 1,
+        *,
+        groups: Mapping[str, str | None] | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Add to a member's score on a `sum`, `mean` or `trend` board."""
+        return await self.write(
+            Entry(board, member, add=amount, groups=groups, **given(at=at, key=key)), ack=ack
+        )
+
+    async def score(
+        self,
+        board: str,
+        member: str,
+        score: Score,
+        *,
+        data: Any = None,
+        groups: Mapping[str, str | None] | None = None,
+        at: datetime | int | None = None,
+        key: str | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Report a member's result on a `best` or `latest` board."""
+        return await self.write(
+            Entry(board, member, score=score, data=data, groups=groups, **given(at=at, key=key)),
+            ack=ack,
+        )
+
+    async def like(
+        self,
+        board: str,
+        member: str,
+        actor: str,
+        *,
+        at: datetime | int | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Record a like on a `distinct` board, or a visit on a `unique` board."""
+        return await self.write(Entry(board, member, actor=actor, **given(at=at)), ack=ack)
+
+    async def unlike(
+        self,
+        board: str,
+        member: str,
+        actor: str,
+        *,
+        at: datetime | int | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Remove a like."""
+        entry = Entry(board, member, actor=actor, present=False, **given(at=at))
+        return await self.write(entry, ack=ack)
+
+    async def count(
+        self,
+        counter: str,
+        amount: int = 1,
+        *,
+        at: datetime | int | None = None,
+        key: str | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Add to a counter."""
+        return await self.add(COUNTERS, counter, amount, at=at, key=key, ack=ack)
+
+    async def write(self, entry: Entry, *more: Entry, ack: Ack = "local") -> Written:
+        """Write entries to any boards in one request. Iterate over the result for each outcome.
+
+        One member's entries are accepted or rejected together, unless they are queued. Retry a
+        failed write with `write(*error.entries)`, which omits the entries that were accepted.
+        While the outbox is not empty, writes with an actor are queued too, to keep their order.
+
+        Args:
+            ack: "replicated" returns only when two regions have the entries, and never queues them.
+
+        Raises:
+            Refused: an entry was permanently rejected.
+            NotReplicated: a region stored them, but no second region confirmed it in time.
+            Unreachable, Unavailable: no region accepted them in time, and there is no outbox.
+        """
+        entries = entry, *more
+        _require_entries(*entries)
+        for each in entries:
+            apply_clock(each, self._clock)
+        write = PendingWrite(entries)
+        try:
+            await self._send_or_queue(write, ack)
+        except TallyringError as error:
+            error.entries, error.definite = write.pending, write.is_definite and error.definite
+            raise
+        return write.result()
+
+    async def _send_or_queue(self, write: PendingWrite, ack: Ack) -> None:
+        has_actor = any(entry.actor is not None for entry in write.pending)
+        may_overtake = self._outbox is None or self._started().is_empty or not has_actor
+        if self._outbox is None or ack != "local":
+            if not may_overtake:
+                raise _behind_outbox()
+            await self._sender.send(write, inf, ack)
+            return
+        if may_overtake:
+            with suppress(Unreachable, Unavailable):
+                await self._sender.send(write, OUTBOX_AFTER_S, ack)
+        if write.pending:
+            await self.send_later(*write.pending)
+
+    async def send_later(self, *entries: Entry) -> None:
+        """Queue entries in the outbox. They are sent in batches in the background.
+
+        Raises:
+            OutboxFull, TallyringError: none of the entries was queued.
+        """
+        _require_entries(*entries)
+        await self._started().put(entries)
+
+    @property
+    def tally(self) -> Tally:
+        """Aggregates frequent increments in memory and sends them once per second."""
+        self._started()
+        return self._tally
+
+
+def _require_entries(*entries: object) -> None:
+    for entry in entries:
+        if not isinstance(entry, Entry):
+            kind = type(entry).__name__
+            hint = "for several: write(*entries) or send_later(*entries)"
+            raise TypeError(f"an Entry is needed, not a {kind}; {hint}")
+
+
+def _behind_outbox() -> Unreachable:
+    detail = "a replicated like or unlike cannot overtake queued entries; call flush() first"
+    return Unreachable(detail, definite=True)

@@ -1,0 +1,167 @@
+"""Response types for explanations, outliers, bans and erasures. Field names match the HTTP API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from tallyring.answers import Value, Written
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScorePart:
+    """A contribution to a score: one writer's entries, a correction or an import."""
+
+    kind: str
+    region: str | None
+    agent: str | None
+    amount: Value | None
+    at: datetime | None
+    name: str | None = None
+    reason: str | None = None
+    by: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CountedKey:
+    """An accepted idempotency key. `taken_out`: another region counted it first."""
+
+    key: str
+    at: datetime
+    region: str | None
+    agent: str | None
+    amount: Value
+    taken_out: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveBan:
+    """A ban that hides a member. `board` is None for a global ban."""
+
+    board: str | None
+    since: datetime
+    until: datetime | None
+    reason: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explanation:
+    """A breakdown of a member's score.
+
+    why: the reason that it is not ranked, if that is known.
+    sums: the total of the parts of each kind.
+    more: how many items were omitted from `parts` and `keys`.
+    open_at: the agents that may still accept entries for the window.
+    """
+
+    board: str
+    window: str
+    member: str
+    rule: str
+    ranked: bool
+    why: str | None
+    score: Value | None
+    reached_at: datetime | None
+    parts: Sequence[ScorePart]
+    sums: Mapping[str, Value]
+    keys: Sequence[CountedKey]
+    more: Mapping[str, int]
+    bans: Sequence[ActiveBan]
+    open_at: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outlier:
+    """A flagged member. `beyond` is its distance from the better quartile, in spreads."""
+
+    rank: int
+    member: str
+    score: Value
+    beyond: float
+    reached_at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outliers:
+    """An iterable page of outliers. `flagged` counts all pages; `rule` has the statistics used."""
+
+    board: str
+    window: str
+    entries: Sequence[Outlier]
+    offset: int
+    flagged: int
+    rule: Mapping[str, Any]
+    includes_after: bool = True
+
+    def __iter__(self) -> Iterator[Outlier]:
+        return iter(self.entries)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BanChange:
+    """An event in a ban's history. `by` is the name of the token that set or lifted the ban."""
+
+    banned: bool
+    at: datetime
+    until: datetime | None
+    reason: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ban:
+    """A member's ban on `board`, or its global ban if that is None.
+
+    hidden: this ban or a global one hides the member.
+    history: the retained changes, newest first.
+    """
+
+    member: str
+    board: str | None
+    banned: bool
+    hidden: bool
+    until: datetime | None
+    reason: str | None
+    history: Sequence[BanChange]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BanWritten(Written):
+    """The result of setting or lifting a ban. Pass it as `after` like any other write.
+
+    hidden: this ban or a global one hides the member.
+    scored: after `ban`, whether the member has any data there. False suggests a misspelled name.
+    """
+
+    changed: bool
+    hidden: bool
+    scored: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Confirmation:
+    """An agent's confirmation of an erasure. `confirmed_at` is None while it is pending."""
+
+    agent: str
+    region: str | None
+    confirmed_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Erasure:
+    """An erasure receipt.
+
+    complete: every agent has confirmed it.
+    purged: the name is in no file of any agent.
+    changed: this call erased the member; False if it was already erased, as after a retry.
+    """
+
+    member: str
+    erased_at: datetime
+    complete: bool
+    confirmations: Sequence[Confirmation]
+    purged: bool = False
+    changed: bool = False

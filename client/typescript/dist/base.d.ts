@@ -1,0 +1,52 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** What all methods share: options, connections, the outbox and the client's lifetime. */
+import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
+import type { Fetch } from "./http.js";
+import { Sender } from "./sender.js";
+import { type Options, type Query, Transport } from "./transport.js";
+import type { Reading } from "./types.js";
+export declare const PAGE = 1000;
+/** Client options. */
+export type Settings = {
+    token?: string;
+    /** The deadline for one call, including retries. */
+    timeoutMs?: number;
+    /** How long a rank read waits for its `after` write; see `includes_after`. */
+    afterMs?: number;
+    /** Queues writes while no region accepts them. Without it such writes throw. */
+    outbox?: Outbox;
+    /** By default the entry is logged. */
+    onRefused?: OnRefused;
+    /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+    fetch?: Fetch;
+};
+/** The part of `Client` that knows no route. */
+export declare class BaseClient {
+    #private;
+    protected readonly transport: Transport;
+    protected readonly sender: Sender;
+    protected readonly hasOutbox: boolean;
+    constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused, fetch }?: Settings);
+    /**
+     * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+     * false` if it is unsafe to retry when the outcome is unknown.
+     */
+    request(method: string, where: string, options?: Options): Promise<any>;
+    /** Wait until all tallied and queued entries have been sent. */
+    flush(timeoutMs?: number): Promise<void>;
+    /**
+     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+     * are passed to `onRefused`.
+     */
+    close(): Promise<void>;
+    /** The delivery, until it is closed. */
+    protected started(): Delivery;
+    /** Send a repeatable request, and add the `region` that responded to its JSON. */
+    protected requestWithRegion(method: string, where: string, options: Options): Promise<any>;
+    /** Yield the items in `field` of every page, all from the first page's window. */
+    protected itemsByCursor(where: string, field: string, given?: Reading, ranks?: boolean): AsyncGenerator<any>;
+    /** Yield the items in `field` of every page of a list that reports its `total`. */
+    protected itemsByOffset(where: string, field: string, query: Query): AsyncGenerator<any>;
+}
+/** The result of a request, or null if it is rejected with `code`. */
+export declare function nullIf<T>(code: string, request: Promise<T>): Promise<T | null>;

@@ -1,0 +1,90 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** What all methods share: options, connections, the outbox and the client's lifetime. */
+import { Delivery, MemoryOutbox } from "./delivery.js";
+import { Refused, TallyringError } from "./errors.js";
+import { Sender } from "./sender.js";
+import { Transport } from "./transport.js";
+export const PAGE = 1_000;
+/** The part of `Client` that knows no route. */
+export class BaseClient {
+    #timeoutMs;
+    #delivery;
+    transport;
+    sender;
+    hasOutbox;
+    constructor(urls, { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = {}) {
+        const settings = { token, timeoutMs, afterMs, fetch };
+        this.transport = new Transport([urls].flat(), settings, () => this.started());
+        this.sender = new Sender(this.transport);
+        this.#timeoutMs = timeoutMs;
+        this.hasOutbox = outbox !== undefined;
+        const send = (entries) => this.sender.sendQueued(entries);
+        this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+        if (outbox)
+            void this.#delivery.start(); // an earlier process may have left entries
+    }
+    /**
+     * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+     * false` if it is unsafe to retry when the outcome is unknown.
+     */
+    request(method, where, options = {}) {
+        return this.transport.answer(this.transport.call(options), method, where, options);
+    }
+    /** Wait until all tallied and queued entries have been sent. */
+    flush(timeoutMs = Infinity) {
+        return this.#delivery.flush(timeoutMs);
+    }
+    /**
+     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+     * are passed to `onRefused`.
+     */
+    async close() {
+        await this.flush(this.#timeoutMs).catch(() => { });
+        await this.#delivery.close(this.hasOutbox);
+    }
+    /** The delivery, until it is closed. */
+    started() {
+        if (this.#delivery.closed)
+            throw new TallyringError("this client is closed");
+        return this.#delivery;
+    }
+    /** Send a repeatable request, and add the `region` that responded to its JSON. */
+    async requestWithRegion(method, where, options) {
+        const call = this.transport.call();
+        const response = await this.transport.answer(call, method, where, options);
+        return { ...response, region: call.region.url };
+    }
+    /** Yield the items in `field` of every page, all from the first page's window. */
+    async *itemsByCursor(where, field, given = {}, ranks = false) {
+        let query = { window: given.window, limit: PAGE };
+        for (;;) {
+            const page = await this.transport.read(given, "GET", where, { query }, ranks);
+            yield* page[field];
+            if (page.next === null)
+                return;
+            query = { window: page.window, limit: PAGE, cursor: page.next };
+        }
+    }
+    /** Yield the items in `field` of every page of a list that reports its `total`. */
+    async *itemsByOffset(where, field, query) {
+        for (let offset = 0, total = 1; offset < total; offset += PAGE) {
+            const page = await this.request("GET", where, { query: { ...query, limit: PAGE, offset } });
+            yield* page[field];
+            total = page.total;
+        }
+    }
+}
+/** The result of a request, or null if it is rejected with `code`. */
+export async function nullIf(code, request) {
+    try {
+        return await request;
+    }
+    catch (error) {
+        if (error instanceof Refused && error.code === code)
+            return null;
+        throw error;
+    }
+}
+function log(entry, error) {
+    console.error(`entry dropped: ${error}`, entry);
+}

@@ -1,0 +1,42 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+import { type Imported, type Rows } from "./importing.js";
+import { ProfileMethods } from "./profiles.js";
+import type { Schemas, Score, Scored } from "./types.js";
+/** The result of setting or removing a score. Pass it as `after` like any other write. */
+export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
+    region: string;
+};
+/** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
+export type Correction = {
+    window?: string;
+    reason?: string;
+    at?: number | string;
+    key?: string;
+};
+/** The result of retracting a result. Pass it as `after` like any other write. */
+export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
+    region: string;
+};
+export declare class CorrectionMethods extends ProfileMethods {
+    #private;
+    /** Remove a member's score from one window, or by default from all open windows. */
+    removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;
+    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    setScore<S = number>(board: string, member: string, score: Score, options: Correction & {
+        reason: string;
+    }): Promise<Corrected<S>>;
+    /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
+    retractResult<S = number>(board: string, member: string, key: string): Promise<Retracted<S>>;
+    /**
+     * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+     * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+     */
+    importScores(board: string, rows: Rows<Schemas["ImportedScore"]>, { window, dryRun }?: {
+        window?: string | undefined;
+        dryRun?: boolean | undefined;
+    }): Promise<Imported>;
+    /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+    importResults(board: string, rows: Rows<Schemas["ImportedResult"]>, { dryRun }?: {
+        dryRun?: boolean | undefined;
+    }): Promise<Imported>;
+}

@@ -1,0 +1,45 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Corrections, retractions and imports of scores. They are retried, but never queued. */
+import { randomKey } from "./delivery.js";
+import { importRows } from "./importing.js";
+import { ProfileMethods } from "./profiles.js";
+import { path } from "./transport.js";
+export class CorrectionMethods extends ProfileMethods {
+    #correctionUs = 0;
+    /** Remove a member's score from one window, or by default from all open windows. */
+    async removeScore(board, member, options = {}) {
+        const where = path("boards", board, "entries", member);
+        return this.requestWithRegion("DELETE", where, { query: this.#identified(options) });
+    }
+    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    async setScore(board, member, score, options) {
+        const { window, ...fields } = this.#identified(options);
+        const where = path("boards", board, "entries", member);
+        return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
+    }
+    /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
+    async retractResult(board, member, key) {
+        return this.requestWithRegion("DELETE", path("boards", board, "results", member, key), {});
+    }
+    /**
+     * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+     * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+     */
+    async importScores(board, rows, { window = "all", dryRun = false } = {}) {
+        return importRows(this.#importer(board, "scores", dryRun), rows, window);
+    }
+    /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+    async importResults(board, rows, { dryRun = false } = {}) {
+        return importRows(this.#importer(board, "results", dryRun), rows, null);
+    }
+    /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
+    #identified(options) {
+        this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
+        const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+        return { ...options, at: options.at ?? Date.now(), key };
+    }
+    #importer(board, kind, dryRun) {
+        const where = path("boards", board, "import", kind);
+        return (entries, window) => this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
+    }
+}

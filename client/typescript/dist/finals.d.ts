@@ -1,0 +1,39 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+import { ReadMethods } from "./reads.js";
+import type { Schemas, Scored } from "./types.js";
+export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
+export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
+export type Final = Schemas["FeedFinal"];
+export type Finals = Schemas["FinalsAnswer"];
+export type LateChanges<S = number> = Scored<Schemas["LateAnswer"], S>;
+/** Selects a group and a version of final standings; by default all members and the current one. */
+export type FinalReading = {
+    group?: string;
+    version?: number;
+    generation?: number;
+    profiles?: boolean;
+};
+export declare class FinalMethods extends ReadMethods {
+    /** A member's certified rank, score and band. */
+    finalRank<S = number>(board: string, window: string, member: string, query?: FinalReading): Promise<FinalRank<S>>;
+    /** A page of certified standings, overall or of a `group` such as `country:DE`. */
+    finalTop<S = number>(board: string, window: string, given?: FinalReading & {
+        limit?: number;
+        offset?: number;
+    }): Promise<FinalPage<S>>;
+    /** The certified and revised standings after a cursor. Deduplicate them by `id`. */
+    finals(cursor?: string, given?: {
+        board?: string;
+        limit?: number;
+    }): Promise<Finals>;
+    /** Yield all pages of an item of the feed; throws `final_changed` if a region has other rows. */
+    finalPages<S = number>(final: Final, { limit }?: {
+        limit?: number | undefined;
+    }): AsyncGenerator<FinalPage<S>>;
+    /** The members whose score changed after certification, and those who are banned now. */
+    lateChanges<S = number>(board: string, window: string, query?: {
+        limit?: number;
+        offset?: number;
+        generation?: number;
+    }): Promise<LateChanges<S>>;
+}

@@ -1,0 +1,37 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+import { CorrectionMethods } from "./corrections.js";
+import type { Read, Reading, Schemas, Scored } from "./types.js";
+export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
+export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
+export type Ban = Schemas["BanAnswer"];
+/** The result of setting or lifting a ban. Pass it as `after` like any other write. */
+export type BanWritten = Ban & {
+    region: string;
+};
+export type Erasure = Schemas["ErasureAnswer"];
+/** Selects the ban on one board; by default the global ban. */
+type OnBoard = {
+    board?: string;
+};
+export declare class ModerationMethods extends CorrectionMethods {
+    /** What a member's score consists of, or why it is not ranked. */
+    explain<S = number>(board: string, member: string, given?: Reading): Promise<Explanation<S>>;
+    /** A page of the scores that are far better than the rest, best first. */
+    outliers<S = number>(board: string, given?: Reading & {
+        limit?: number;
+        offset?: number;
+    }): Promise<Outliers<S>>;
+    /** Hide a member on one board, or by default on all. Its scores are kept. */
+    ban(member: string, given?: OnBoard & Schemas["BanRequest"]): Promise<BanWritten>;
+    /** Lift a member's ban on one board, or by default its global ban. */
+    unban(member: string, given?: OnBoard & {
+        reason?: string;
+    }): Promise<BanWritten>;
+    /** A member's ban on one board, or by default its global ban. */
+    banStatus(member: string, given?: OnBoard): Promise<Ban>;
+    /** Erase a member in every region, and permanently block its name. */
+    erase(member: string): Promise<Erasure>;
+    /** The progress of an erasure; null if the responding region knows of none. */
+    erasure(member: string): Promise<Erasure | null>;
+}
+export {};

@@ -1,0 +1,42 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
+import { nullIf } from "./base.js";
+import { CorrectionMethods } from "./corrections.js";
+import { path } from "./transport.js";
+export class ModerationMethods extends CorrectionMethods {
+    /** What a member's score consists of, or why it is not ranked. */
+    async explain(board, member, given = {}) {
+        const options = { query: { window: given.window } };
+        return this.transport.read(given, "GET", path("explain", board, member), options, false);
+    }
+    /** A page of the scores that are far better than the rest, best first. */
+    async outliers(board, given = {}) {
+        const query = { window: given.window, limit: given.limit, offset: given.offset };
+        return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
+    }
+    /** Hide a member on one board, or by default on all. Its scores are kept. */
+    async ban(member, given = {}) {
+        const body = { reason: given.reason, until: given.until };
+        return this.requestWithRegion("PUT", banPath(member, given), { body });
+    }
+    /** Lift a member's ban on one board, or by default its global ban. */
+    async unban(member, given = {}) {
+        const query = { reason: given.reason };
+        return this.requestWithRegion("DELETE", banPath(member, given), { query });
+    }
+    /** A member's ban on one board, or by default its global ban. */
+    async banStatus(member, given = {}) {
+        return this.request("GET", banPath(member, given));
+    }
+    /** Erase a member in every region, and permanently block its name. */
+    async erase(member) {
+        return this.request("DELETE", path("members", member));
+    }
+    /** The progress of an erasure; null if the responding region knows of none. */
+    async erasure(member) {
+        return nullIf("not_erased", this.request("GET", path("members", member)));
+    }
+}
+function banPath(member, { board }) {
+    return board == null ? path("bans", member) : path("boards", board, "bans", member);
+}

@@ -1,0 +1,73 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+import { type Refused } from "./errors.js";
+import type { FinalRank } from "./finals.js";
+import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
+import { WriteMethods } from "./writes.js";
+export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
+export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
+export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+/** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
+export type ReadRequest = Schemas["Read"];
+export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+export type GroupSize = Schemas["GroupSize"];
+export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
+/** Open `region + url`, or use the agent's public address instead of `region`. */
+export type LiveUrl = Schemas["LiveUrlAnswer"] & {
+    region: string;
+};
+/** Options of reads that return rows. With `profiles`, each row has a `profile`, or null. */
+export type ReadingRows = Reading & {
+    profiles?: boolean;
+};
+/** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
+export type ReadingGroup = ReadingRows & {
+    group?: string;
+};
+export type RankReading = ReadingGroup & {
+    /** The number of neighbors on each side. */
+    around?: number;
+    /** Add the member's rank in the previous window. */
+    previous?: boolean;
+    /** False allows an estimate far down a sharded board, and true forbids one during overload. */
+    exact?: boolean;
+    /** False is faster: it omits `data` and rounds `reached_at`. */
+    details?: boolean;
+};
+export declare class ReadMethods extends WriteMethods {
+    /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
+    rank<S = number>(board: string, member: string, given?: RankReading): Promise<Rank<S>>;
+    /** The rank that a score would have, without writing it. */
+    rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
+    /** The best `limit` members, skipping the first `offset`. */
+    top<S = number>(board: string, given?: ReadingGroup & {
+        limit?: number;
+        offset?: number;
+    }): Promise<Page<S>>;
+    /** Yield all pages, best first. A member whose score does not change appears once. */
+    pages<S = number>(board: string, given?: ReadingGroup & {
+        limit?: number;
+    }): AsyncGenerator<Page<S>>;
+    /** Yield the top page now and on every change, failing over between regions. */
+    live<S = number>(board: string, given?: ReadingGroup & {
+        limit?: number;
+    }): AsyncGenerator<Page<S>>;
+    /** A short-lived URL of the `live` stream that a browser can open without a token. */
+    liveUrl(board: string, given?: Omit<ReadingGroup, "after"> & {
+        limit?: number;
+    }): Promise<LiveUrl>;
+    /** Yield the groups of a grouping with their sizes, in the order of their values. */
+    groups(board: string, grouping: string, given?: Reading): AsyncGenerator<GroupSize>;
+    /** Up to 5,000 members, ranked among themselves: friends, a clan. */
+    among<S = number>(board: string, members: string[], given?: ReadingRows): Promise<Among<S>>;
+    /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+    read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
+    /** A counter's value; 0 if it was never written. */
+    counter(name: string, given?: After): Promise<number>;
+    /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
+    likes(board: string, member: string, given?: Reading): AsyncGenerator<string>;
+    /** Whether an actor likes a member. */
+    isLiked(board: string, member: string, actor: string, given?: Reading): Promise<boolean>;
+    /** Yield a member's results on a board with `results: "keep"`, in key order. */
+    results<S = number>(board: string, member: string, given?: Reading): AsyncGenerator<StoredResult<S>>;
+}

@@ -1,0 +1,88 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Reads of current ranks, counters, likes and stored results. */
+import { PAGE } from "./base.js";
+import { late, refusal } from "./errors.js";
+import { MAY_CHANGE, READS_PATH, path } from "./transport.js";
+import { WriteMethods } from "./writes.js";
+export class ReadMethods extends WriteMethods {
+    /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
+    async rank(board, member, given = {}) {
+        const { around, previous, exact, details } = given;
+        const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
+        return this.transport.read(given, "GET", path("boards", board, "entries", member), { query });
+    }
+    /** The rank that a score would have, without writing it. */
+    async rankOfScore(board, score, given = {}) {
+        const columns = Object.entries(score).map(([name, value]) => `${name}=${value}`);
+        const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
+        return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
+    }
+    /** The best `limit` members, skipping the first `offset`. */
+    async top(board, given = {}) {
+        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
+        return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
+    }
+    /** Yield all pages, best first. A member whose score does not change appears once. */
+    async *pages(board, given = {}) {
+        const limit = given.limit ?? PAGE;
+        let page = await this.top(board, { ...given, limit });
+        yield page;
+        while (page.next !== null) {
+            const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
+            page = await this.transport.read({}, "GET", path("boards", board, "entries"), { query });
+            yield page;
+        }
+    }
+    /** Yield the top page now and on every change, failing over between regions. */
+    async *live(board, given = {}) {
+        const query = { ...rowOptions(given), limit: given.limit ?? 10 };
+        yield* this.transport.stream(path("boards", board, "live"), query, given.after);
+    }
+    /** A short-lived URL of the `live` stream that a browser can open without a token. */
+    async liveUrl(board, given = {}) {
+        const query = { ...rowOptions(given), limit: given.limit };
+        return this.requestWithRegion("POST", path("boards", board, "live"), { query });
+    }
+    /** Yield the groups of a grouping with their sizes, in the order of their values. */
+    async *groups(board, grouping, given = {}) {
+        yield* this.itemsByCursor(path("boards", board, "groups", grouping), "groups", given, true);
+    }
+    /** Up to 5,000 members, ranked among themselves: friends, a clan. */
+    async among(board, members, given = {}) {
+        const options = { body: { members }, query: rowOptions(given) };
+        return this.transport.read(given, "POST", path("boards", board, "among"), options);
+    }
+    /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+    async read(reads, given = {}) {
+        const options = { body: { reads }, query: { profiles: given.profiles || undefined } };
+        const batch = await this.transport.read(given, "POST", READS_PATH, options);
+        const { includes_after } = batch;
+        return batch.reads.map((result) => {
+            if (!result.code)
+                return { ...result, includes_after };
+            return !includes_after && MAY_CHANGE.includes(result.code) ? late() : refusal(result);
+        });
+    }
+    /** A counter's value; 0 if it was never written. */
+    async counter(name, given = {}) {
+        return (await this.transport.read(given, "GET", path("counters", name), {}, false)).value;
+    }
+    /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
+    async *likes(board, member, given = {}) {
+        yield* this.itemsByCursor(path("boards", board, "actors", member), "actors", given);
+    }
+    /** Whether an actor likes a member. */
+    async isLiked(board, member, actor, given = {}) {
+        const where = path("boards", board, "actors", member, actor);
+        const options = { query: { window: given.window } };
+        return (await this.transport.read(given, "GET", where, options, false)).present;
+    }
+    /** Yield a member's results on a board with `results: "keep"`, in key order. */
+    async *results(board, member, given = {}) {
+        yield* this.itemsByCursor(path("boards", board, "results", member), "results", given);
+    }
+}
+/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+function rowOptions(given) {
+    return { window: given.window, group: given.group, profiles: given.profiles || undefined };
+}

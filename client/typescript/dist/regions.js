@@ -1,0 +1,143 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Decides where each attempt of a call goes, and when. */
+import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
+const BACKOFF_MIN_MS = 100;
+const BACKOFF_MAX_MS = 5_000;
+const PROBE_MS = 1_000;
+export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
+/** Refusals of a region that has no ranks, or lacks the write of `after`. */
+const LACKS = ["rank_store_down", "too_stale"];
+/** For all waiting: the clock of `Date` may be set back meanwhile. */
+export const nowMs = () => Math.floor(performance.now());
+export class Region {
+    url;
+    failures = 0;
+    failedAt = -Infinity;
+    freeAt = -Infinity;
+    /** Until then reads of ranks ask others first. */
+    ranksAt = -Infinity;
+    constructor(url) {
+        this.url = url;
+    }
+}
+/** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */
+export class Call {
+    endsAt;
+    repeatable;
+    waitMaxMs;
+    ranks;
+    #began = nowMs();
+    #error = new Unreachable("all regions failed recently");
+    #refusedUntil = new Map();
+    #worse = []; // could not read what another one may
+    #untrusted = new Set();
+    #isDefinite = true; // no try of it may have been carried out
+    regions;
+    /** Of the last try. */
+    region;
+    /**
+     * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
+     * `first`: the URL of the preferred region.
+     */
+    constructor(regions, endsAt, repeatable = true, waitMaxMs = Infinity, ranks = false, first) {
+        this.endsAt = endsAt;
+        this.repeatable = repeatable;
+        this.waitMaxMs = waitMaxMs;
+        this.ranks = ranks;
+        this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
+        this.region = this.regions[0];
+    }
+    #freeAt(region, now) {
+        return Math.max(region.freeAt, this.#refusedUntil.get(region) ?? now, now);
+    }
+    /** How much of this time a try may wait, so that others that can be asked have some, too. */
+    shareMs(leftMs) {
+        const now = nowMs();
+        const others = this.regions.filter((its) => its !== this.region);
+        const free = others.filter((its) => this.#freeAt(its, now) === now).length;
+        return Math.floor(leftMs / (1 + free)); // `AbortSignal.timeout` takes whole numbers alone
+    }
+    /** How long it is until another region than that of the last try may be asked. */
+    elsewhereMs() {
+        const now = nowMs();
+        const others = this.regions.filter((its) => its !== this.region);
+        return Math.min(...others.map((its) => this.#freeAt(its, now) - now));
+    }
+    /** Wait until the next try may begin; returns where. Throws the last error if time is up. */
+    async next() {
+        const now = nowMs();
+        const lacks = (region) => +(this.ranks && region.ranksAt > now);
+        const order = (a, b) => this.#freeAt(a, now) - this.#freeAt(b, now) || lacks(a) - lacks(b);
+        const region = this.regions.reduce((best, its) => (order(its, best) < 0 ? its : best));
+        this.#began = this.#freeAt(region, now);
+        if (this.#began > this.endsAt || this.#began - now > this.waitMaxMs)
+            throw this.#error;
+        this.region = region;
+        // Those that wait go together.
+        if (region.freeAt > -Infinity && this.#began === now)
+            region.freeAt = now + PROBE_MS;
+        if (this.ranks && region.ranksAt > -Infinity)
+            region.ranksAt = this.#began + BACKOFF_MAX_MS;
+        if (this.#began > now)
+            await new Promise((done) => setTimeout(done, this.#began - now));
+        return region;
+    }
+    /** Note why a try failed. Throws where another one would not help, or count twice. */
+    failed(region, error, timedOut = false) {
+        const now = nowMs();
+        // `not_replicated` tells the caller that a copy exists, so later errors do not replace it.
+        if (this.#error.code !== "not_replicated")
+            this.#error = error;
+        this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
+        if (error instanceof Refused)
+            error.problem.definite = this.#isDefinite;
+        if (!(error instanceof Refused)) {
+            if (error instanceof BadCertificate)
+                this.#untrusted.add(region); // nothing was sent
+            else if (!this.repeatable)
+                throw error;
+            if (this.#untrusted.size === this.regions.length)
+                throw error;
+            if (this.#began < region.failedAt)
+                return; // those that failed together are one
+            region.failedAt = now;
+            region.failures += 1;
+            if (region.failures > 1 || timedOut) {
+                const growing = Math.min(BACKOFF_MIN_MS * 2 ** region.failures, BACKOFF_MAX_MS);
+                const pause = timedOut ? BACKOFF_MAX_MS : growing;
+                region.freeAt = now + pause * (0.5 + Math.random() / 2);
+            }
+        }
+        else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
+            throw error;
+        }
+        else {
+            const everywhere = error.code === "rate_limited"; // elsewhere the rate would be exceeded
+            for (const its of everywhere ? this.regions : [region])
+                this.#refusedUntil.set(its, now + error.retryAfterMs);
+            if (LACKS.includes(error.code))
+                this.#worse.push(region);
+        }
+    }
+    /**
+     * Forget refusals, for a request that asks for less. Regions that were given up come last: the
+     * one of the last try too, if it was the only one.
+     */
+    beginAgain() {
+        const before = this.#worse.filter((its) => its !== this.region);
+        const last = before.length ? before : [this.region];
+        this.#refusedUntil = new Map(last.map((its) => [its, nowMs() + ELSEWHERE_MS]));
+        this.#worse = [];
+    }
+    /** Note that a region answers, and which ones it did better than. */
+    succeeded(region) {
+        region.failures = 0;
+        region.freeAt = -Infinity;
+        if (!this.ranks)
+            return;
+        for (const its of this.#worse)
+            its.ranksAt = nowMs() + BACKOFF_MAX_MS;
+        this.#worse = [];
+        region.ranksAt = -Infinity;
+    }
+}

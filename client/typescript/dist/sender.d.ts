@@ -1,0 +1,32 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
+import { type Entry, Refused } from "./errors.js";
+import { type Transport } from "./transport.js";
+import type { Schemas, Written } from "./types.js";
+type WriteAnswer = Schemas["WriteAnswer"];
+/** The result of a write of several entries. Pass it as `after` like any other write. */
+export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "queued"> & {
+    entries: Written<S>[];
+};
+/** The progress of one write. With shards, an agent can accept only some of its entries. */
+export declare class PendingWrite {
+    #private;
+    /** Each entry must be a distinct object. */
+    constructor(entries: Entry[]);
+    /** The entries that no region has acknowledged. */
+    get pending(): Entry[];
+    /** Record the response to a request with the pending entries. */
+    accept({ entries, position }: WriteAnswer, region: string): void;
+    /** The outcome, in which pending entries are reported as queued. */
+    result(): WrittenEntries<any>;
+}
+/** Sends entries, without their keys on `trend` boards, which reject them. */
+export declare class Sender {
+    #private;
+    constructor(transport: Transport);
+    /** Send the pending entries until none is left, or throw why that failed. */
+    send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
+    /** Send entries from the outbox. Each is accepted or rejected independently. */
+    sendQueued(entries: Entry[]): Promise<(object | Refused)[]>;
+}
+export {};

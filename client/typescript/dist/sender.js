@@ -1,0 +1,142 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
+import { Refused, passes, refusal } from "./errors.js";
+import { nowMs } from "./regions.js";
+import { path } from "./transport.js";
+const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
+const BOARDS_MAX = 10_000; // such boards that are remembered
+const ENTRIES_PATH = "/v1/entries";
+/** The progress of one write. With shards, an agent can accept only some of its entries. */
+export class PendingWrite {
+    #entries;
+    #accepted = new Map();
+    #positions = [];
+    #region = "";
+    /** Each entry must be a distinct object. */
+    constructor(entries) {
+        this.#entries = entries;
+    }
+    /** The entries that no region has acknowledged. */
+    get pending() {
+        return this.#entries.filter((entry) => !this.#accepted.has(entry));
+    }
+    /** Record the response to a request with the pending entries. */
+    accept({ entries, position }, region) {
+        for (const [index, entry] of this.pending.entries()) {
+            const outcome = entries[index];
+            if (outcome !== null)
+                this.#accepted.set(entry, { ...outcome, position, region });
+        }
+        this.#positions.push(position);
+        this.#region = region;
+    }
+    /** The outcome, in which pending entries are reported as queued. */
+    result() {
+        const entries = this.#entries.map((entry) => this.#accepted.get(entry) ?? { member: entry.member, score: {}, queued: true });
+        if (this.pending.length)
+            return { entries, queued: true };
+        // Each response covers different shards.
+        return { entries, position: this.#positions.join(), region: this.#region };
+    }
+}
+/** Sends entries, without their keys on `trend` boards, which reject them. */
+export class Sender {
+    #transport;
+    #keylessUntil = new Map(); // by board
+    constructor(transport) {
+        this.#transport = transport;
+    }
+    /** Send the pending entries until none is left, or throw why that failed. */
+    async send(write, waitMaxMs, ack) {
+        let call = this.#transport.call({ waitMaxMs });
+        let isDefinite = true; // no attempt has stored anything
+        for (let entries = write.pending; entries.length; entries = write.pending) {
+            const documents = entries.map((entry) => this.#document(entry));
+            // After `not_replicated`, a retry without a key would certainly count twice.
+            call.repeatable = ack === "local" || documents.every((document) => "key" in document);
+            try {
+                const response = await this.#post(call, documents, ack);
+                write.accept(response, call.region.url);
+                isDefinite = false;
+                if (response.refused?.length)
+                    call.failed(call.region, decisive(response.refused));
+            }
+            catch (error) {
+                if (!(error instanceof Refused))
+                    throw error;
+                error.problem.definite = isDefinite &&= error.problem.definite === true;
+                if (!this.#dropsKeys(entries, error))
+                    throw error;
+                // The old call would throw this error again at its deadline.
+                call = this.#transport.call({ waitMaxMs, timeoutMs: call.endsAt - nowMs() });
+            }
+        }
+    }
+    /** Send entries from the outbox. Each is accepted or rejected independently. */
+    async sendQueued(entries) {
+        const documents = entries.map((entry) => this.#document(entry));
+        const options = { body: { entries: documents }, query: { partial: "true" } };
+        try {
+            const call = this.#transport.call();
+            const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+            const refused = new Map(answer.refused?.map((its) => [its.index, its]));
+            return entries.map((entry, index) => {
+                const problem = refused.get(index);
+                if (!problem)
+                    return answer.entries[index];
+                const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
+                return refusal(isResent ? { code: "not_counted" } : problem);
+            });
+        }
+        catch (error) {
+            if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
+                throw error;
+            if (entries.length === 1)
+                return [error]; // it would spoil the whole request
+            const half = entries.length >> 1;
+            return [
+                ...(await this.sendQueued(entries.slice(0, half))),
+                ...(await this.sendQueued(entries.slice(half))),
+            ];
+        }
+    }
+    #post(call, entries, ack) {
+        const query = ack === "local" ? {} : { ack };
+        if (entries.length > 1)
+            return this.#transport.answer(call, "POST", ENTRIES_PATH, { body: { entries }, query });
+        const { board, ...body } = entries[0];
+        return this.#transport.answer(call, "POST", path("boards", board, "entries"), { body, query });
+    }
+    #document(entry) {
+        const isKeyless = nowMs() < (this.#keylessUntil.get(entry.board) ?? -Infinity);
+        if (entry.add === undefined || !isKeyless)
+            return entry;
+        const { key, ...rest } = entry;
+        return rest;
+    }
+    /** Apply `#dropsKey` to the entries that a `no_keys` error names. */
+    #dropsKeys(entries, { code, problem }) {
+        if (code !== "no_keys")
+            return false;
+        const rejected = (problem.errors ?? [{ index: 0, code }]).filter((each) => each.code === code);
+        return rejected.map(({ index }) => this.#dropsKey(entries[index])).includes(true);
+    }
+    /** Remember that an entry's board rejects keys. False if resending the entry cannot help. */
+    #dropsKey(entry) {
+        if (entry.add === undefined)
+            return false;
+        if (this.#keylessUntil.size >= BOARDS_MAX)
+            this.#keylessUntil.clear();
+        this.#keylessUntil.set(entry.board, nowMs() + KEYLESS_MS);
+        return true;
+    }
+}
+/** The error that decides what follows a partial write: permanent first, then unknown outcomes. */
+function decisive(errors) {
+    const priority = (error) => ["rate_limited", "no_keys", "not_counted"].indexOf(error.code) * 2 + Number(passes(error));
+    const error = errors
+        .map((problem) => refusal({ ...problem, errors }))
+        .reduce((first, each) => (priority(each) < priority(first) ? each : first));
+    error.problem.definite = error.code === "rate_limited" || !passes(error);
+    return error;
+}

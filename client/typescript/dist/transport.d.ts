@@ -1,0 +1,38 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+import { type Fetch } from "./http.js";
+import { Call } from "./regions.js";
+import type { After, Reading } from "./types.js";
+export type Query = Record<string, string | number | boolean | undefined>;
+export type Options = {
+    body?: unknown;
+    query?: Query;
+    repeatable?: boolean;
+    /** Fail instead of waiting longer than this between attempts. */
+    waitMaxMs?: number;
+    timeoutMs?: number;
+};
+/** Refusals that the write of `after` may change, once it arrives. */
+export declare const MAY_CHANGE: string[];
+export declare const READS_PATH = "/v1/ranks";
+type Settings = {
+    token: string | undefined;
+    timeoutMs: number;
+    afterMs: number;
+    fetch: Fetch | undefined;
+};
+/** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
+export declare class Transport {
+    #private;
+    constructor(urls: string[], settings: Settings, checkOpen: () => void);
+    /** The attempts of a call that begins now. */
+    call({ timeoutMs, repeatable, waitMaxMs }?: Options): Call;
+    /** Try until there is an answer; returns its JSON. */
+    answer(call: Call, method: string, where: string, options: Options): Promise<any>;
+    /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
+    read({ after }: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
+    /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */
+    stream(where: string, query: Query, write: Reading["after"]): AsyncGenerator<any>;
+}
+/** The path of a resource, with each part escaped. */
+export declare function path(...parts: string[]): string;
+export {};

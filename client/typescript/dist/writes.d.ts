@@ -1,0 +1,41 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Writes of entries: immediate, queued and tallied. */
+import { BaseClient } from "./base.js";
+import { type Tally } from "./delivery.js";
+import { type Entry } from "./errors.js";
+import { type WrittenEntries } from "./sender.js";
+import type { Score, Written } from "./types.js";
+/** With `ack: "replicated"`, a write waits for a second region and is never queued. */
+export type Writing = {
+    ack?: "local" | "replicated" | undefined;
+};
+type Timed = Writing & Pick<Entry, "at">;
+export declare class WriteMethods extends BaseClient {
+    #private;
+    /** Add to a member's score on a `sum`, `mean` or `trend` board. */
+    add<S = number>(board: string, member: string, amount?: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
+    /** Report a member's result on a `best` or `latest` board. */
+    score<S = number>(board: string, member: string, score: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
+    like(board: string, member: string, actor: string, options?: Timed): Promise<Written>;
+    /** Remove a like. */
+    unlike(board: string, member: string, actor: string, options?: Timed): Promise<Written>;
+    /** Add to a counter. */
+    count(counter: string, amount?: number, options?: Timed & Pick<Entry, "key">): Promise<Written>;
+    /**
+     * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+     * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
+     * are queued, to keep their order.
+     */
+    write<S = number>(entry: Entry, options?: Writing): Promise<Written<S>>;
+    /**
+     * Write entries to any boards in one request. One member's entries are accepted or rejected
+     * together, unless they are queued. Retry a failed write with `write(error.entries)`.
+     */
+    write<S = number>(entries: Entry[], options?: Writing): Promise<WrittenEntries<S>>;
+    /** Queue entries in the outbox. They are sent in batches in the background. */
+    sendLater(...entries: Entry[]): Promise<void>;
+    /** Aggregates frequent increments in memory and sends them once per second. */
+    get tally(): Tally;
+}
+export {};

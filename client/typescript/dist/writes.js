@@ -1,0 +1,75 @@
+// Made by `make typescript` from c206ea3a1d3fb740
+/** Writes of entries: immediate, queued and tallied. */
+import { BaseClient } from "./base.js";
+import { made } from "./delivery.js";
+import { TallyringError, Unreachable, passes } from "./errors.js";
+import { PendingWrite } from "./sender.js";
+const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
+export class WriteMethods extends BaseClient {
+    /** Add to a member's score on a `sum`, `mean` or `trend` board. */
+    add(board, member, amount = 1, { ack, ...given } = {}) {
+        return this.write({ board, member, add: amount, ...given }, { ack });
+    }
+    /** Report a member's result on a `best` or `latest` board. */
+    score(board, member, score, { ack, ...given } = {}) {
+        return this.write({ board, member, score, ...given }, { ack });
+    }
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
+    like(board, member, actor, options = {}) {
+        return this.write({ board, member, actor, at: options.at ?? null }, options);
+    }
+    /** Remove a like. */
+    unlike(board, member, actor, options = {}) {
+        return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
+    }
+    /** Add to a counter. */
+    count(counter, amount = 1, options) {
+        return this.add("counters", counter, amount, options);
+    }
+    async write(given, { ack = "local" } = {}) {
+        const write = new PendingWrite([given].flat().map(made));
+        if (!write.pending.length)
+            throw new TypeError("at least one entry is required");
+        try {
+            await this.#sendOrQueue(write, ack);
+        }
+        catch (error) {
+            const entries = write.pending;
+            if (error instanceof TallyringError)
+                Object.assign(error, { entries, entry: entries[0] });
+            throw error;
+        }
+        const result = write.result();
+        return Array.isArray(given) ? result : result.entries[0];
+    }
+    async #sendOrQueue(write, ack) {
+        if (!this.hasOutbox)
+            return this.sender.send(write, Infinity, ack);
+        const delivery = this.started(); // an earlier process may have left work
+        const hasActor = write.pending.some((entry) => entry.actor != null);
+        const mayOvertake = !hasActor || (await delivery.isEmpty());
+        if (ack !== "local") {
+            if (mayOvertake)
+                return this.sender.send(write, Infinity, ack);
+            throw new Unreachable("a replicated like or unlike cannot overtake queued entries; call flush() first");
+        }
+        if (mayOvertake) {
+            try {
+                return await this.sender.send(write, OUTBOX_AFTER_MS, ack);
+            }
+            catch (error) {
+                if (!passes(error))
+                    throw error;
+            }
+        }
+        await this.sendLater(...write.pending);
+    }
+    /** Queue entries in the outbox. They are sent in batches in the background. */
+    async sendLater(...entries) {
+        await this.started().put(entries.map(made));
+    }
+    /** Aggregates frequent increments in memory and sends them once per second. */
+    get tally() {
+        return this.started().tally;
+    }
+}

@@ -1,0 +1,121 @@
+/** What all methods share: options, connections, the outbox and the client's lifetime. */
+import { Delivery, MemoryOutbox, type OnRefused, type Outbox } from "./delivery.js";
+import { type Entry, Refused, TallyringError } from "./errors.js";
+import type { Fetch } from "./http.js";
+import { Sender } from "./sender.js";
+import { type Options, type Query, Transport } from "./transport.js";
+import type { Reading } from "./types.js";
+
+export const PAGE = 1_000;
+
+/** Client options. */
+export type Settings = {
+  token?: string;
+  /** The deadline for one call, including retries. */
+  timeoutMs?: number;
+  /** How long a rank read waits for its `after` write; see `includes_after`. */
+  afterMs?: number;
+  /** Queues writes while no region accepts them. Without it such writes throw. */
+  outbox?: Outbox;
+  /** By default the entry is logged. */
+  onRefused?: OnRefused;
+  /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+  fetch?: Fetch;
+};
+
+/** The part of `Client` that knows no route. */
+export class BaseClient {
+  readonly #timeoutMs: number;
+  readonly #delivery: Delivery;
+  protected readonly transport: Transport;
+  protected readonly sender: Sender;
+  protected readonly hasOutbox: boolean;
+
+  constructor(
+    urls: string | string[],
+    { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch }: Settings = {},
+  ) {
+    const settings = { token, timeoutMs, afterMs, fetch };
+    this.transport = new Transport([urls].flat(), settings, () => this.started());
+    this.sender = new Sender(this.transport);
+    this.#timeoutMs = timeoutMs;
+    this.hasOutbox = outbox !== undefined;
+    const send = (entries: Entry[]) => this.sender.sendQueued(entries);
+    this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+    if (outbox) void this.#delivery.start(); // an earlier process may have left entries
+  }
+
+  /**
+   * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
+   * false` if it is unsafe to retry when the outcome is unknown.
+   */
+  request(method: string, where: string, options: Options = {}): Promise<any> {
+    return this.transport.answer(this.transport.call(options), method, where, options);
+  }
+
+  /** Wait until all tallied and queued entries have been sent. */
+  flush(timeoutMs = Infinity): Promise<void> {
+    return this.#delivery.flush(timeoutMs);
+  }
+
+  /**
+   * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
+   * are passed to `onRefused`.
+   */
+  async close(): Promise<void> {
+    await this.flush(this.#timeoutMs).catch(() => {});
+    await this.#delivery.close(this.hasOutbox);
+  }
+
+  /** The delivery, until it is closed. */
+  protected started(): Delivery {
+    if (this.#delivery.closed) throw new TallyringError("this client is closed");
+    return this.#delivery;
+  }
+
+  /** Send a repeatable request, and add the `region` that responded to its JSON. */
+  protected async requestWithRegion(method: string, where: string, options: Options): Promise<any> {
+    const call = this.transport.call();
+    const response = await this.transport.answer(call, method, where, options);
+    return { ...response, region: call.region.url };
+  }
+
+  /** Yield the items in `field` of every page, all from the first page's window. */
+  protected async *itemsByCursor(
+    where: string,
+    field: string,
+    given: Reading = {},
+    ranks = false,
+  ): AsyncGenerator<any> {
+    let query: Query = { window: given.window, limit: PAGE };
+    for (;;) {
+      const page = await this.transport.read(given, "GET", where, { query }, ranks);
+      yield* page[field];
+      if (page.next === null) return;
+      query = { window: page.window, limit: PAGE, cursor: page.next };
+    }
+  }
+
+  /** Yield the items in `field` of every page of a list that reports its `total`. */
+  protected async *itemsByOffset(where: string, field: string, query: Query): AsyncGenerator<any> {
+    for (let offset = 0, total = 1; offset < total; offset += PAGE) {
+      const page = await this.request("GET", where, { query: { ...query, limit: PAGE, offset } });
+      yield* page[field];
+      total = page.total;
+    }
+  }
+}
+
+/** The result of a request, or null if it is rejected with `code`. */
+export async function nullIf<T>(code: string, request: Promise<T>): Promise<T | null> {
+  try {
+    return await request;
+  } catch (error) {
+    if (error instanceof Refused && error.code === code) return null;
+    throw error;
+  }
+}
+
+function log(entry: Entry, error: TallyringError): void {
+  console.error(`entry dropped: ${error}`, entry);
+}

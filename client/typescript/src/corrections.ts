@@ -1,0 +1,82 @@
+/** Corrections, retractions and imports of scores. They are retried, but never queued. */
+import { randomKey } from "./delivery.js";
+import { type Imported, type Rows, importRows } from "./importing.js";
+import { ProfileMethods } from "./profiles.js";
+import { path } from "./transport.js";
+import type { Schemas, Score, Scored } from "./types.js";
+
+/** The result of setting or removing a score. Pass it as `after` like any other write. */
+export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };
+/** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
+export type Correction = { window?: string; reason?: string; at?: number | string; key?: string };
+/** The result of retracting a result. Pass it as `after` like any other write. */
+export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
+
+export class CorrectionMethods extends ProfileMethods {
+  #correctionUs = 0;
+
+  /** Remove a member's score from one window, or by default from all open windows. */
+  async removeScore<S = number>(
+    board: string,
+    member: string,
+    options: Correction = {},
+  ): Promise<Corrected<S>> {
+    const where = path("boards", board, "entries", member);
+    return this.requestWithRegion("DELETE", where, { query: this.#identified(options) });
+  }
+
+  /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+  async setScore<S = number>(
+    board: string,
+    member: string,
+    score: Score,
+    options: Correction & { reason: string },
+  ): Promise<Corrected<S>> {
+    const { window, ...fields } = this.#identified(options);
+    const where = path("boards", board, "entries", member);
+    return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
+  }
+
+  /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
+  async retractResult<S = number>(
+    board: string,
+    member: string,
+    key: string,
+  ): Promise<Retracted<S>> {
+    return this.requestWithRegion("DELETE", path("boards", board, "results", member, key), {});
+  }
+
+  /**
+   * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
+   * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
+   */
+  async importScores(
+    board: string,
+    rows: Rows<Schemas["ImportedScore"]>,
+    { window = "all", dryRun = false } = {},
+  ): Promise<Imported> {
+    return importRows(this.#importer(board, "scores", dryRun), rows, window);
+  }
+
+  /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
+  async importResults(
+    board: string,
+    rows: Rows<Schemas["ImportedResult"]>,
+    { dryRun = false } = {},
+  ): Promise<Imported> {
+    return importRows(this.#importer(board, "results", dryRun), rows, null);
+  }
+
+  /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
+  #identified(options: Correction): Correction {
+    this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
+    const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+    return { ...options, at: options.at ?? Date.now(), key };
+  }
+
+  #importer(board: string, kind: string, dryRun: boolean) {
+    const where = path("boards", board, "import", kind);
+    return (entries: object[], window?: string) =>
+      this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
+  }
+}

@@ -1,0 +1,66 @@
+/** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
+import { nullIf } from "./base.js";
+import { CorrectionMethods } from "./corrections.js";
+import { path } from "./transport.js";
+import type { Read, Reading, Schemas, Scored } from "./types.js";
+
+export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
+export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
+export type Ban = Schemas["BanAnswer"];
+/** The result of setting or lifting a ban. Pass it as `after` like any other write. */
+export type BanWritten = Ban & { region: string };
+export type Erasure = Schemas["ErasureAnswer"];
+/** Selects the ban on one board; by default the global ban. */
+type OnBoard = { board?: string };
+
+export class ModerationMethods extends CorrectionMethods {
+  /** What a member's score consists of, or why it is not ranked. */
+  async explain<S = number>(
+    board: string,
+    member: string,
+    given: Reading = {},
+  ): Promise<Explanation<S>> {
+    const options = { query: { window: given.window } };
+    return this.transport.read(given, "GET", path("explain", board, member), options, false);
+  }
+
+  /** A page of the scores that are far better than the rest, best first. */
+  async outliers<S = number>(
+    board: string,
+    given: Reading & { limit?: number; offset?: number } = {},
+  ): Promise<Outliers<S>> {
+    const query = { window: given.window, limit: given.limit, offset: given.offset };
+    return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
+  }
+
+  /** Hide a member on one board, or by default on all. Its scores are kept. */
+  async ban(member: string, given: OnBoard & Schemas["BanRequest"] = {}): Promise<BanWritten> {
+    const body = { reason: given.reason, until: given.until };
+    return this.requestWithRegion("PUT", banPath(member, given), { body });
+  }
+
+  /** Lift a member's ban on one board, or by default its global ban. */
+  async unban(member: string, given: OnBoard & { reason?: string } = {}): Promise<BanWritten> {
+    const query = { reason: given.reason };
+    return this.requestWithRegion("DELETE", banPath(member, given), { query });
+  }
+
+  /** A member's ban on one board, or by default its global ban. */
+  async banStatus(member: string, given: OnBoard = {}): Promise<Ban> {
+    return this.request("GET", banPath(member, given));
+  }
+
+  /** Erase a member in every region, and permanently block its name. */
+  async erase(member: string): Promise<Erasure> {
+    return this.request("DELETE", path("members", member));
+  }
+
+  /** The progress of an erasure; null if the responding region knows of none. */
+  async erasure(member: string): Promise<Erasure | null> {
+    return nullIf("not_erased", this.request("GET", path("members", member)));
+  }
+}
+
+function banPath(member: string, { board }: OnBoard): string {
+  return board == null ? path("bans", member) : path("boards", board, "bans", member);
+}

@@ -1,0 +1,164 @@
+/** Reads of current ranks, counters, likes and stored results. */
+import { PAGE } from "./base.js";
+import { type Refused, late, refusal } from "./errors.js";
+import type { FinalRank } from "./finals.js";
+import { MAY_CHANGE, type Query, READS_PATH, path } from "./transport.js";
+import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
+import { WriteMethods } from "./writes.js";
+
+export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
+export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
+export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
+/** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
+export type ReadRequest = Schemas["Read"];
+export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+export type GroupSize = Schemas["GroupSize"];
+export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
+/** Open `region + url`, or use the agent's public address instead of `region`. */
+export type LiveUrl = Schemas["LiveUrlAnswer"] & { region: string };
+/** Options of reads that return rows. With `profiles`, each row has a `profile`, or null. */
+export type ReadingRows = Reading & { profiles?: boolean };
+/** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
+export type ReadingGroup = ReadingRows & { group?: string };
+export type RankReading = ReadingGroup & {
+  /** The number of neighbors on each side. */
+  around?: number;
+  /** Add the member's rank in the previous window. */
+  previous?: boolean;
+  /** False allows an estimate far down a sharded board, and true forbids one during overload. */
+  exact?: boolean;
+  /** False is faster: it omits `data` and rounds `reached_at`. */
+  details?: boolean;
+};
+
+export class ReadMethods extends WriteMethods {
+  /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
+  async rank<S = number>(
+    board: string,
+    member: string,
+    given: RankReading = {},
+  ): Promise<Rank<S>> {
+    const { around, previous, exact, details } = given;
+    const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
+    return this.transport.read(given, "GET", path("boards", board, "entries", member), { query });
+  }
+
+  /** The rank that a score would have, without writing it. */
+  async rankOfScore<S = number>(
+    board: string,
+    score: Score,
+    given: Reading = {},
+  ): Promise<ScoreRank<S>> {
+    const columns = Object.entries(score).map(([name, value]) => `${name}=${value}`);
+    const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
+    return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
+  }
+
+  /** The best `limit` members, skipping the first `offset`. */
+  async top<S = number>(
+    board: string,
+    given: ReadingGroup & { limit?: number; offset?: number } = {},
+  ): Promise<Page<S>> {
+    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
+    return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
+  }
+
+  /** Yield all pages, best first. A member whose score does not change appears once. */
+  async *pages<S = number>(
+    board: string,
+    given: ReadingGroup & { limit?: number } = {},
+  ): AsyncGenerator<Page<S>> {
+    const limit = given.limit ?? PAGE;
+    let page = await this.top<S>(board, { ...given, limit });
+    yield page;
+    while (page.next !== null) {
+      const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
+      page = await this.transport.read({}, "GET", path("boards", board, "entries"), { query });
+      yield page;
+    }
+  }
+
+  /** Yield the top page now and on every change, failing over between regions. */
+  async *live<S = number>(
+    board: string,
+    given: ReadingGroup & { limit?: number } = {},
+  ): AsyncGenerator<Page<S>> {
+    const query = { ...rowOptions(given), limit: given.limit ?? 10 };
+    yield* this.transport.stream(path("boards", board, "live"), query, given.after);
+  }
+
+  /** A short-lived URL of the `live` stream that a browser can open without a token. */
+  async liveUrl(
+    board: string,
+    given: Omit<ReadingGroup, "after"> & { limit?: number } = {},
+  ): Promise<LiveUrl> {
+    const query = { ...rowOptions(given), limit: given.limit };
+    return this.requestWithRegion("POST", path("boards", board, "live"), { query });
+  }
+
+  /** Yield the groups of a grouping with their sizes, in the order of their values. */
+  async *groups(board: string, grouping: string, given: Reading = {}): AsyncGenerator<GroupSize> {
+    yield* this.itemsByCursor(path("boards", board, "groups", grouping), "groups", given, true);
+  }
+
+  /** Up to 5,000 members, ranked among themselves: friends, a clan. */
+  async among<S = number>(
+    board: string,
+    members: string[],
+    given: ReadingRows = {},
+  ): Promise<Among<S>> {
+    const options = { body: { members }, query: rowOptions(given) };
+    return this.transport.read(given, "POST", path("boards", board, "among"), options);
+  }
+
+  /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+  async read<S = number>(
+    reads: ReadRequest[],
+    given: Omit<ReadingRows, "window"> = {},
+  ): Promise<ReadResult<S>[]> {
+    const options = { body: { reads }, query: { profiles: given.profiles || undefined } };
+    const batch = await this.transport.read(given, "POST", READS_PATH, options);
+    const { includes_after } = batch;
+    return batch.reads.map((result: any) => {
+      if (!result.code) return { ...result, includes_after };
+      return !includes_after && MAY_CHANGE.includes(result.code) ? late() : refusal(result);
+    });
+  }
+
+  /** A counter's value; 0 if it was never written. */
+  async counter(name: string, given: After = {}): Promise<number> {
+    return (await this.transport.read(given, "GET", path("counters", name), {}, false)).value;
+  }
+
+  /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
+  async *likes(board: string, member: string, given: Reading = {}): AsyncGenerator<string> {
+    yield* this.itemsByCursor(path("boards", board, "actors", member), "actors", given);
+  }
+
+  /** Whether an actor likes a member. */
+  async isLiked(
+    board: string,
+    member: string,
+    actor: string,
+    given: Reading = {},
+  ): Promise<boolean> {
+    const where = path("boards", board, "actors", member, actor);
+    const options = { query: { window: given.window } };
+    return (await this.transport.read(given, "GET", where, options, false)).present;
+  }
+
+  /** Yield a member's results on a board with `results: "keep"`, in key order. */
+  async *results<S = number>(
+    board: string,
+    member: string,
+    given: Reading = {},
+  ): AsyncGenerator<StoredResult<S>> {
+    yield* this.itemsByCursor(path("boards", board, "results", member), "results", given);
+  }
+}
+
+/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+function rowOptions(given: ReadingGroup): Query {
+  return { window: given.window, group: given.group, profiles: given.profiles || undefined };
+}

@@ -1,0 +1,105 @@
+/** Writes of entries: immediate, queued and tallied. */
+import { BaseClient } from "./base.js";
+import { type Tally, made } from "./delivery.js";
+import { type Entry, TallyringError, Unreachable, passes } from "./errors.js";
+import { PendingWrite, type WrittenEntries } from "./sender.js";
+import type { Score, Written } from "./types.js";
+
+/** With `ack: "replicated"`, a write waits for a second region and is never queued. */
+export type Writing = { ack?: "local" | "replicated" | undefined };
+type Timed = Writing & Pick<Entry, "at">;
+
+const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
+
+export class WriteMethods extends BaseClient {
+  /** Add to a member's score on a `sum`, `mean` or `trend` board. */
+  add<S = number>(
+    board: string,
+    member: string,
+    amount: Score = 1,
+    { ack, ...given }: Partial<Entry> & Writing = {},
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, add: amount, ...given }, { ack });
+  }
+
+  /** Report a member's result on a `best` or `latest` board. */
+  score<S = number>(
+    board: string,
+    member: string,
+    score: Score,
+    { ack, ...given }: Partial<Entry> & Writing = {},
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, score, ...given }, { ack });
+  }
+
+  /** Record a like on a `distinct` board, or a visit on a `unique` board. */
+  like(board: string, member: string, actor: string, options: Timed = {}): Promise<Written> {
+    return this.write({ board, member, actor, at: options.at ?? null }, options);
+  }
+
+  /** Remove a like. */
+  unlike(board: string, member: string, actor: string, options: Timed = {}): Promise<Written> {
+    return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
+  }
+
+  /** Add to a counter. */
+  count(counter: string, amount = 1, options?: Timed & Pick<Entry, "key">): Promise<Written> {
+    return this.add("counters", counter, amount, options);
+  }
+
+  /**
+   * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+   * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
+   * are queued, to keep their order.
+   */
+  write<S = number>(entry: Entry, options?: Writing): Promise<Written<S>>;
+  /**
+   * Write entries to any boards in one request. One member's entries are accepted or rejected
+   * together, unless they are queued. Retry a failed write with `write(error.entries)`.
+   */
+  write<S = number>(entries: Entry[], options?: Writing): Promise<WrittenEntries<S>>;
+  async write(given: Entry | Entry[], { ack = "local" }: Writing = {}): Promise<unknown> {
+    const write = new PendingWrite([given].flat().map(made));
+    if (!write.pending.length) throw new TypeError("at least one entry is required");
+    try {
+      await this.#sendOrQueue(write, ack);
+    } catch (error) {
+      const entries = write.pending;
+      if (error instanceof TallyringError) Object.assign(error, { entries, entry: entries[0] });
+      throw error;
+    }
+    const result = write.result();
+    return Array.isArray(given) ? result : result.entries[0];
+  }
+
+  async #sendOrQueue(write: PendingWrite, ack: string): Promise<void> {
+    if (!this.hasOutbox) return this.sender.send(write, Infinity, ack);
+    const delivery = this.started(); // an earlier process may have left work
+    const hasActor = write.pending.some((entry) => entry.actor != null);
+    const mayOvertake = !hasActor || (await delivery.isEmpty());
+    if (ack !== "local") {
+      if (mayOvertake) return this.sender.send(write, Infinity, ack);
+      throw new Unreachable(
+        "a replicated like or unlike cannot overtake queued entries; call flush() first",
+      );
+    }
+    if (mayOvertake) {
+      try {
+        return await this.sender.send(write, OUTBOX_AFTER_MS, ack);
+      } catch (error) {
+        if (!passes(error)) throw error;
+      }
+    }
+    await this.sendLater(...write.pending);
+  }
+
+  /** Queue entries in the outbox. They are sent in batches in the background. */
+  async sendLater(...entries: Entry[]): Promise<void> {
+    await this.started().put(entries.map(made));
+  }
+
+  /** Aggregates frequent increments in memory and sends them once per second. */
+  get tally(): Tally {
+    return this.started().tally;
+  }
+}

@@ -1,0 +1,147 @@
+// Run by tests/integration/clients/test_client_routes.py, which passes the URL of an agent with a
+// certified day, and the agent's time. It fails unless these methods reach every route.
+import assert from "node:assert/strict";
+import { mock, test } from "node:test";
+import { Client } from "tallyring-client";
+
+const game = new Client(process.argv[2], { timeoutMs: 60_000, afterMs: 30_000 });
+const now = Number(process.argv[3]);
+const DAY = "day:2026-11-30";
+const MIDNIGHT = Date.UTC(2026, 11, 2);
+mock.method(Date, "now", () => now);
+
+const members = (page) => page.entries.map((row) => row.member);
+
+async function all(items) {
+  const list = [];
+  for await (const item of items) list.push(item);
+  return list;
+}
+
+test("writes and ranks", async () => {
+  await game.add("b", "bob", 2);
+  const after = await game.write([
+    { board: "b", member: "ann", add: 1 },
+    { board: "counters", member: "matches", add: 1 },
+  ]);
+  const ann = await game.rank("b", "ann", { previous: true, exact: true, after });
+  assert.deepEqual([ann.rank, ann.previous], [2, { window: DAY, rank: 1, score: 9, total: 4 }]);
+  const [bob] = await game.read([{ board: "b", member: "bob", previous: true }]);
+  assert.deepEqual([bob.rank, bob.previous.rank], [1, 2]);
+  assert.deepEqual(members(await game.top("b")), ["bob", "ann"]);
+  assert.deepEqual((await game.among("b", ["ann", "zoe"])).missing, ["zoe"]);
+  assert.equal((await game.rankOfScore("b", 3)).rank, 1);
+  const once = { key: "m1", at: now - 1 };
+  await game.count("matches", 2, once);
+  const again = await game.count("matches", 2, once);
+  assert.deepEqual([again.duplicate, await game.counter("matches", { after: again })], [true, 3]);
+});
+
+test("a signed URL opens the live stream", async () => {
+  const { region, url } = await game.liveUrl("b", { limit: 1 });
+  let text = "";
+  for await (const chunk of (await fetch(region + url)).body.pipeThrough(new TextDecoderStream()))
+    if (/^data:.*\n/m.test((text += chunk))) break;
+  assert.deepEqual(members(JSON.parse(text.match(/^data:(.*)/m)[1])), ["bob"]);
+});
+
+test("groups and divisions", async () => {
+  const league = { name: "league", size: 3, bands: [{ name: "up", top: 1 }] };
+  await game.define("xp", { rule: "sum", groups: [{ name: "country" }, league] });
+  const players = Array.from({ length: 8 }, (_, n) => `m${n}`);
+  let after;
+  for (const [n, member] of players.entries()) {
+    const groups = { country: n % 2 ? "DE" : "São Tomé & Príncipe", league: "gold" };
+    after = await game.add("xp", member, n, { groups });
+  }
+  const countries = await all(game.groups("xp", "country", { after }));
+  assert.deepEqual(countries.map((each) => each.size), [4, 4]);
+  const own = await game.rank("xp", "m2", { group: "country", around: 1 });
+  assert.deepEqual([own.group, own.rank, own.total], [countries[1].group, 3, 4]);
+  assert.deepEqual(own.neighbors.map((row) => row.member), ["m4", "m0"]);
+  const pages = await all(game.pages("xp", { group: own.group, limit: 3 }));
+  assert.deepEqual(pages.map(members), [["m6", "m4", "m2"], ["m0"]]);
+
+  const seated = [];
+  for await (const { group, tier, size } of game.groups("xp", "league")) {
+    const division = members(await game.top("xp", { group }));
+    assert.deepEqual([tier, size <= 3, size], ["gold", true, division.length]);
+    assert.deepEqual(division, players.filter((name) => division.includes(name)).reverse());
+    const [leader] = await game.read([{ board: "xp", member: division[0], group: "league" }]);
+    assert.deepEqual([leader.group, leader.rank, leader.band], [group, 1, "up"]);
+    seated.push(...division);
+  }
+  assert.deepEqual(seated.sort(), players);
+
+  after = await game.add("xp", "m7", 0, { groups: { country: null }, at: now + 1 });
+  await assert.rejects(game.rank("xp", "m7", { group: "country", after }), { code: "not_ranked" });
+  for await (const top of game.live("xp", { group: "country:DE", after })) {
+    assert.deepEqual(members(top), ["m5", "m3", "m1"]);
+    break;
+  }
+});
+
+test("likes and results", async () => {
+  await game.define("likes", { rule: "distinct" });
+  const liked = await game.like("likes", "clip", "ann", { at: now - 1 });
+  assert.deepEqual(await all(game.likes("likes", "clip", { after: liked })), ["ann"]);
+  const unliked = await game.unlike("likes", "clip", "ann");
+  assert.equal(await game.isLiked("likes", "clip", "ann", { after: unliked }), false);
+  await game.define("laps", { rule: "best", results: "keep", windows: ["day"] });
+  await game.score("laps", "ann", 5, { key: "slow" });
+  await game.score("laps", "ann", 9, { key: "fast/1" });
+  const after = await game.retractResult("laps", "ann", "fast/1");
+  assert.deepEqual(after.score, { "day:2026-12-01": 5 });
+  const results = await all(game.results("laps", "ann", { after }));
+  assert.deepEqual(results.map((each) => each.retracted), [true, false]);
+  assert.deepEqual((await game.removeScore("b", "bob", { window: "all" })).previous, { all: 9 });
+});
+
+test("profiles", async () => {
+  await game.setProfiles([{ member: "cy", name: "Cy" }]);
+  await game.deleteProfile("cy");
+  const after = await game.setProfile("ann", "Ann", { data: 7 });
+  assert.deepEqual(await game.profile("ann", { after }), { name: "Ann", data: 7 });
+  const [own] = await game.read([{ board: "b", member: "ann" }], { after, profiles: true });
+  assert.equal(own.profile.name, "Ann");
+  assert.deepEqual(await all(game.profiles()), [{ member: "ann", name: "Ann", data: 7 }]);
+});
+
+test("final standings", async () => {
+  const [{ window }] = (await game.finals(undefined, { board: "b" })).finals;
+  assert.equal((await game.finalRank("b", window, "ann")).band, "gold");
+  assert.equal((await game.finalTop("b", window)).total, 4);
+  await game.ban("cy");
+  const late = await game.lateChanges("b", window);
+  assert.deepEqual(late.banned_entries.map((row) => row.member), ["cy"]);
+});
+
+test("moderation", async () => {
+  const board = "coins";
+  await game.define(board, { rule: "sum" });
+  const honest = Array.from({ length: 30 }, (_, n) => ({ board, member: `m${n}`, add: n }));
+  let after = await game.write([{ board, member: "eve", add: 9_000 }, ...honest]);
+  assert.deepEqual(members(await game.outliers(board, { after })), ["eve"]);
+  after = await game.ban("eve", { board, reason: "bot", until: MIDNIGHT });
+  assert.equal((await game.top(board, { after })).total, 30);
+  const why = await game.explain(board, "eve");
+  assert.deepEqual([why.ranked, Date.parse(why.bans[0].until)], [false, MIDNIGHT]);
+  assert.equal((await game.banStatus("eve", { board })).reason, "bot");
+  assert.equal((await game.banStatus("eve")).banned, false);
+  after = await game.unban("eve", { board });
+  assert.equal((await game.top(board, { after })).total, 31);
+  // URL parsing would turn this into a request to lift the global ban.
+  await assert.rejects(game.unban("cy", { board: ".." }), { code: "malformed" });
+  assert.equal((await game.unban("cy")).changed, true);
+  assert.equal(await game.erasure("eve"), null);
+  const erased = await game.erase("eve");
+  assert.deepEqual([erased.changed, (await game.erasure("eve")).member], [true, "eve"]);
+});
+
+test("boards and windows", async () => {
+  const names = (await all(game.boards())).map((each) => each.board);
+  assert.deepEqual(names, ["b", "coins", "counters", "laps", "likes", "xp"]);
+  assert.equal(Date.parse((await game.board("b")).windows[0].next_reset), MIDNIGHT);
+  const [, yesterday] = await all(game.windows("b"));
+  assert.deepEqual([yesterday.window, yesterday.state], [DAY, "certified"]);
+});
