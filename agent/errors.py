@@ -6,12 +6,17 @@ something to do, what to do next (`hint`). `code` is stable and listed in docs/r
 
 from __future__ import annotations
 
+import os
+import re
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from msgspec import UNSET
 
 AnyError = TypeVar("AnyError", bound=BaseException)
+_SOCKET_ADDRESS = re.compile(r"\('([^']+)', (\d+)(?:, \d+, \d+)?\)")
+_FAILED_CONNECT = re.compile(r"\[Errno (\d{1,4})\] Connect call failed ([^\s,]+)")
+_ERRNO = re.compile(r"\[Errno -?\d+\] ")
 
 
 class TallyringError(Exception):
@@ -347,7 +352,24 @@ def drop_frames(error: BaseException | None) -> None:
 
 
 def words_of(error: BaseException) -> str:
-    """The text of an error; its type where it has none, as most time-outs."""
-    name = type(error).__name__
+    """An error's text for an operator, without the Python literals that libraries put in it.
+
+    An error that has no text, as most timeouts, is described by its type.
+    """
+    error = getattr(error, "os_error", error)  # aiohttp's wrapper quotes it
+    name, text = type(error).__name__, str(error)
+    if name == "ServerDisconnectedError":  # its text may be a partly parsed response
+        return "connection closed by the peer"
+    if text == str(error.args):
+        text = ": ".join(map(str, error.args))
+    text = _SOCKET_ADDRESS.sub(_host_and_port, text)
+    if attempts := _FAILED_CONNECT.findall(text):  # one per address of the host
+        causes = [(os.strerror(int(number)), address) for number, address in attempts]
+        return causes[0][0] if len(causes) == 1 else ", ".join(map(" at ".join, causes))
     timed_out = name.endswith("TimeoutError")  # also those of libraries, which are no TimeoutError
-    return str(error).strip() or ("timed out" if timed_out else name)
+    return _ERRNO.sub("", text).strip() or ("timed out" if timed_out else name)
+
+
+def _host_and_port(address: re.Match[str]) -> str:
+    host, port = address.groups()
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

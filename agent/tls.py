@@ -138,7 +138,7 @@ def describe(error: BaseException) -> str:
         if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return "the other side does not use TLS"
         return "TLS error: " + re.sub(r"^\[.*?\] | \(_ssl\.c:\d+\)", "", str(error))
-    return getattr(error, "strerror", None) or words_of(error)
+    return words_of(error)
 
 
 def _der(certificates: list[x509.Certificate]) -> bytes:

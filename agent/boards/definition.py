@@ -448,9 +448,12 @@ def changeable(old: Definition, new: Definition, board: str) -> None:
 
 
 def _depends(field: str, board: str, before: object) -> Conflict:
+    value = repr(before) if isinstance(before, str) else msgspec.json.encode(before).decode()
+    if before is None:
+        value = "its default"
     return Conflict(
         "board_conflict",
-        f"{field}: cannot be changed from {before!r}; the scores of board {board!r} depend on it",
+        f"{field}: cannot be changed from {value}; the scores of board {board!r} depend on it",
         hint=_RESET_HINT,
     )
 

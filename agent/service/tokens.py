@@ -104,8 +104,9 @@ class Access:
     def check(self, token: Token, board: str | None) -> None:
         """Raise Forbidden unless the token has the scope and may use the request's boards."""
         if not token.has_scope(self.scope):
+            scopes = ", ".join(map(repr, sorted(token.scopes))) or "none"
             raise Forbidden(
-                f"token {token.name!r} lacks scope {self.scope!r} (it has {sorted(token.scopes)})",
+                f"token {token.name!r} lacks scope {self.scope!r} (it has {scopes})",
                 hint=f"use a token whose `scopes` in the tokens file include {self.scope!r}",
             )
         if token.boards == "*":
