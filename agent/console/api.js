@@ -3,6 +3,7 @@
 import { useEffect, useRef, useState } from "./html.js";
 
 const ANSWER_MS = 10_000;
+const READS_MAX = 100; // of one request
 const TOKEN = "tallyring.token";
 
 // An answer that is not a success, as docs/reference/errors.md describes it, or none at all.
@@ -48,6 +49,17 @@ async function problemOf(response) {
 }
 
 export const get = async (path) => (await call("GET", path)).json();
+
+// Runs any number of reads of POST /v1/ranks. The result of one that failed also has a `problem`.
+export async function readAll(reads, after = "") {
+  const path = after ? `v1/ranks?${new URLSearchParams({ after })}` : "v1/ranks";
+  const results = [];
+  for (let start = 0; start < reads.length; start += READS_MAX) {
+    const response = await call("POST", path, { reads: reads.slice(start, start + READS_MAX) });
+    results.push(...(await response.json()).reads);
+  }
+  return results.map((result) => (result.code ? { ...result, problem: new Problem(result) } : result));
+}
 
 // A path of the API: each part is encoded, so that a name may hold anything.
 export const pathOf = (...parts) => ["v1", ...parts.map(encodeURIComponent)].join("/");

@@ -2,6 +2,7 @@
 import { forgetToken, get, hasToken, keepToken, useChange } from "./api.js";
 import { Board } from "./board.js";
 import { Boards } from "./boards.js";
+import { Feed } from "./feed.js";
 import { Graphs } from "./graphs.js";
 import { html, render, useEffect, useLayoutEffect, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
@@ -12,6 +13,7 @@ const VIEWS = {
   ring: { title: "Ring", view: Ring, ofAllBoards: true },
   boards: { title: "Boards", view: Boards },
   player: { title: "Player", view: Player },
+  finals: { title: "Finals", view: Feed },
   graphs: { title: "Graphs", view: Graphs, ofAllBoards: true },
 };
 

@@ -3,7 +3,7 @@ import { get, pathOf, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox } from "./parts.js";
-import { RULES, boardLink, plural, windowWords } from "./words.js";
+import { RULES, boardLink, nounOf, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const COUNT_EVERY_MS = 60_000;
@@ -39,10 +39,10 @@ export function Boards({ caller }) {
 }
 
 // The number of members in the board's default window.
-function MemberCount({ board }) {
+function MemberCount({ board, noun }) {
   const load = () => get(`${pathOf("boards", board, "entries")}?limit=1`);
   const { data } = usePolled(load, COUNT_EVERY_MS);
-  return data && html`<small>${plural(data.total, "player")}, ${windowWords(data.window)}</small>`;
+  return data && html`<small>${plural(data.total, noun)}, ${windowWords(data.window)}</small>`;
 }
 
 function Found({ boards, search }) {
@@ -55,7 +55,7 @@ function Found({ boards, search }) {
         <strong>${board}</strong>
         <span>${RULES[definition.rule]}</span>
         <small>${windows.map((its) => its.name).join(" · ")}</small>
-        <${MemberCount} board=${board} />
+        <${MemberCount} board=${board} noun=${nounOf({ board, definition })} />
       </a></li>`)}
     </ul>`;
 }

@@ -1,26 +1,35 @@
 // Defines, changes and resets a board: first a preview of what would happen, then the change.
+// The JSON text is the only state. A control replaces its own option and leaves all others alone.
 import { call, pathOf, useChange } from "./api.js";
+import { Choice, Field, Kept, NumberField } from "./fields.js";
 import { html, useState } from "./html.js";
-import { ProblemBox } from "./parts.js";
-import { RULES, TIES, boardLink } from "./words.js";
+import { ProblemBox, Table } from "./parts.js";
+import { BandFields, GroupingFields } from "./reward-fields.js";
+import { WindowFields } from "./window-fields.js";
+import { RULES, TIES, boardLink, definitionWords, number, optionWords, valueWords } from "./words.js";
 
-const WINDOWS = ["all", "hour", "day", "week", "month", "year"];
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
+const UNTIMED = ["distinct", "unique", "trend"]; // rules without timestamps or a score range
+// Defaults that the agent spells out for some rules, and rejects for the others.
+const RULE_DEFAULTS = { key_retention: "1h", min_entries: 1 };
+
+const textOf = (definition) => JSON.stringify(definition, null, 2);
 
 // Without `board` it defines a new one. `tag` is the ETag of the definition that is changed: if
-// another operator has changed it meanwhile, the agent refuses.
+// another operator has changed it meanwhile, the agent rejects the request.
 export function DefinitionForm({ board, tag, changed }) {
   const [name, setName] = useState(board?.board ?? "");
-  const [text, setText] = useState(JSON.stringify(board?.definition ?? NEW, null, 2));
+  const [text, setText] = useState(textOf(board?.definition ?? NEW));
   const [reset, setReset] = useState(false);
   const [preview, setPreview] = useState(null);
-  const fields = parsed(text);
-  const send = async (options) => {
+  const definition = parsed(text);
+  const request = JSON.stringify([name, reset, text]); // a preview applies only to its own request
+  const send = async (query) => {
     const path = pathOf("boards", name, ...(reset ? ["reset"] : []));
     const headers = tag ? { "If-Match": tag } : {};
-    return (await call(reset ? "POST" : "PUT", path + options, fields, headers)).json();
+    return (await call(reset ? "POST" : "PUT", path + query, definition, headers)).json();
   };
-  const look = useChange(async () => setPreview(await send("?preview=true")));
+  const look = useChange(async () => setPreview({ request, result: await send("?preview=true") }));
   const save = useChange(async () => {
     await send("");
     if (changed) changed();
@@ -30,29 +39,33 @@ export function DefinitionForm({ board, tag, changed }) {
     event.preventDefault();
     look.run();
   };
-  const change = (more) => setText(JSON.stringify({ ...fields, ...more }, null, 2));
-  // Whatever is edited, the preview was of something else.
   return html`
-    <form onSubmit=${submit} onInput=${() => setPreview(null)}>
-      ${!board && html`<${Name} name=${name} setName=${setName} />`}
-      ${fields
-        ? html`<${Choices} fields=${fields} fixed=${board && !reset} change=${change} />`
-        : html`<p role="alert">The definition is not valid JSON.</p>`}
+    <form class="definition" onSubmit=${submit}>
+      ${board
+        ? html`<label>
+            <input type="checkbox" role="switch" checked=${reset}
+              onInput=${(event) => setReset(event.target.checked)} />
+            Reset: clear all scores</label>
+          <p class="note">Stored scores depend on the disabled options, so only a reset can change them.</p>`
+        : html`<${Field} label="Name" value=${name} set=${(value = "") => setName(value)} required
+            maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*" aria-describedby="name-form" />
+          <p class="note" id="name-form">a to z and 0 to 9, then also dot, dash and underscore</p>`}
+      ${fitsControls(definition)
+        ? html`<${Options} definition=${definition} board=${board} fixed=${Boolean(board) && !reset}
+            change=${(changes) => setText(textOf({ ...definition, ...changes }))} />`
+        : html`<p role="alert">The JSON below is not a valid definition.</p>`}
       <details>
         <summary>Edit as JSON</summary>
         <label>Definition
-          <textarea rows="14" spellcheck="false" value=${text}
+          <textarea rows="14" spellcheck="false" aria-label="Definition" value=${text}
             onInput=${(event) => setText(event.target.value)} />
         </label>
       </details>
-      ${board && html`<label>
-        <input type="checkbox" role="switch" checked=${reset}
-          onInput=${(event) => setReset(event.target.checked)} />
-        Reset: clear all scores</label>`}
-      <button disabled=${!fields} aria-busy=${look.busy}>Preview</button>
+      <button disabled=${!definition} aria-busy=${look.busy}>Preview</button>
     </form>
     <${ProblemBox} problem=${look.problem ?? save.problem} />
-    ${preview && html`<${Preview} preview=${preview} reset=${reset} save=${save} />`}`;
+    ${preview?.request === request
+      && html`<${Preview} result=${preview.result} isNew=${!board} reset=${reset} save=${save} />`}`;
 }
 
 function parsed(text) {
@@ -63,75 +76,110 @@ function parsed(text) {
   }
 }
 
-function Name({ name, setName }) {
-  return html`<label>Name
-      <input required maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*" aria-describedby="name-form"
-        value=${name} onInput=${(event) => setName(event.target.value)} />
-    </label>
-    <small id="name-form">a to z and 0 to 9, then also dot, dash and underscore</small>`;
+// Whether typed JSON has the structure that the controls need. The agent validates the rest.
+function fitsControls(definition) {
+  const isList = (items) => items == null
+    || (Array.isArray(items) && items.every((item) => typeof item?.name === "string" && isList(item.bands)));
+  return definition?.constructor === Object
+    && ["windows", "bands", "groups", "columns"].every((field) => isList(definition[field]));
 }
 
-function Choices({ fields, fixed, change }) {
-  const { rule, order = "high", ties, windows = NEW.windows } = fields;
-  const counts = (name) => windows.some((its) => its.name === name);
-  const toggle = (name) => change({
-    windows: counts(name) ? windows.filter((its) => its.name !== name) : [...windows, { name }],
-  });
+function Options({ definition, board, fixed, change }) {
+  const { rule, order, ties, windows, score, add, bands, groups, ...others } = definition;
+  const setRule = (value) => {
+    const defaults = Object.keys(RULE_DEFAULTS).filter((field) => others[field] === RULE_DEFAULTS[field]);
+    change({
+      rule: value,
+      ties: UNTIMED.includes(value) && ["first", "last"].includes(ties) ? undefined : ties,
+      ...Object.fromEntries(defaults.map((field) => [field, undefined])),
+    });
+  };
   return html`
     <div class="fields">
-      <${Choice} label="Scoring rule" value=${rule} options=${RULES} disabled=${fixed}
-        choose=${(value) => change({ rule: value, ties: undefined })} />
-      <${Choice} label="Rank first" value=${order} disabled=${fixed}
-        options=${{ high: "the highest score", low: "the lowest score" }}
-        choose=${(value) => change({ order: value })} />
+      <${Choice} label="Scoring rule" value=${rule} disabled=${fixed}
+        options=${Object.entries(RULES).map(([name, words]) => [name, `${name}: ${words}`])} set=${setRule} />
+      <${Choice} label="Rank first" value=${order ?? "high"} disabled=${fixed}
+        options=${[["high", "the highest score"], ["low", "the lowest score"]]}
+        set=${(value) => change({ order: value })} />
       <${Choice} label="Tie-breaking" value=${ties ?? ""}
-        options=${{ "": "default for this rule", ...TIES }}
-        choose=${(value) => change({ ties: value || undefined })} />
+        options=${[["", "default for this rule"], ...Object.entries(TIES)]}
+        set=${(value) => change({ ties: value || undefined })} />
     </div>
+    <div class="fields">
+      ${(score || !(others.columns || UNTIMED.includes(rule))) && html`<${ScoreRange} range=${score}
+        defaults=${fixed && !board.definition.score ? board.score : null}
+        set=${(value) => change({ score: value })} />`}
+      ${(add || ["sum", "mean"].includes(rule)) && html`<${AddLimits} limits=${add} columns=${others.columns}
+        set=${(value) => change({ add: value })} />`}
+    </div>
+    <${Kept} options=${others} />
+    <${WindowFields} windows=${windows ?? NEW.windows} stored=${board?.definition.windows ?? []}
+      fixed=${fixed} set=${(value) => change({ windows: value })} />
     <fieldset>
-      <legend>Time windows</legend>
-      ${WINDOWS.map((name) => html`<label key=${name}>
-        <input type="checkbox" checked=${counts(name)} onInput=${() => toggle(name)} />
-        ${name === "all" ? "all time" : name}</label>`)}
+      <legend>Bands <small>name ranges of ranks; the first match wins</small></legend>
+      <${BandFields} bands=${bands ?? []} set=${(value) => change({ bands: value })} />
+    </fieldset>
+    <fieldset>
+      <legend>Groups <small>rank within countries, clans or divisions</small></legend>
+      <${GroupingFields} groupings=${groups ?? []} set=${(value) => change({ groups: value })} />
     </fieldset>`;
 }
 
-function Choice({ label, value, options, disabled, choose }) {
-  return html`<label>${label}
-    <select value=${value} disabled=${disabled} onInput=${(event) => choose(event.target.value)}>
-      ${Object.entries(options).map(([option, words]) => html`
-        <option key=${option} value=${option}>${words}</option>`)}
-    </select>
-  </label>`;
+// A copy of `object` with one field set; undefined if no field has a value.
+function withField(object, field, value) {
+  const copy = { ...object, [field]: value };
+  return Object.values(copy).some((each) => each != null) ? copy : undefined;
 }
 
-function Preview({ preview, reset, save }) {
-  const { board, changes = [], changed, created } = preview;
+function ScoreRange({ range, defaults, set }) {
+  return [["min", "Lowest score"], ["max", "Highest score"]].map(([bound, label]) => html`
+    <${NumberField} key=${bound} label=${label} value=${range?.[bound]} required=${Boolean(range)}
+      placeholder=${typeof defaults?.[bound] === "number" ? `default ${number(defaults[bound])}` : "default"}
+      set=${(value) => set(withField(range, bound, value))} />`);
+}
+
+// On a board with columns, each bound has a number per column.
+function AddLimits({ limits, columns, set }) {
+  return (columns?.map(({ name }) => name) ?? [null]).flatMap((column) =>
+    [["min", "Least"], ["max", "Most"]].map(([bound, word]) => html`
+      <${NumberField} key=${`${column} ${bound}`} label=${`${word}${column ? ` ${column}` : ""} per entry`}
+        value=${column ? limits?.[bound]?.[column] : limits?.[bound]} placeholder="no limit"
+        set=${(value) => set(withField(limits, bound, column ? withField(limits?.[bound], column, value) : value))} />`));
+}
+
+function Preview({ result: { board, changes = [], changed, created, definition }, isNew, reset, save }) {
+  if (isNew && !created) {
+    return html`<article class="problem" role="alert">
+      The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
+    </article>`;
+  }
+  if (!changed) return html`<article role="status">Nothing would change.</article>`;
   let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
   if (created) [what, button] = [`${board} will be created in every region.`, "Define"];
   if (reset) {
     what = `All scores on ${board} will be cleared in every region. This cannot be undone.`;
     button = "Reset";
   }
-  if (!changed) return html`<article role="status">Nothing would change.</article>`;
+  const columns = [
+    ["field", ({ field }) => field, "name"],
+    ["before", ({ before, after }) => lines(before, after), "block"],
+    ["after", ({ before, after }) => lines(after, before), "block"],
+  ];
   return html`<article class=${reset ? "problem" : ""} role="status">
     <p><strong>${what}</strong></p>
-    <ul>${changes.map(({ field, before, after }) => html`
-      <li key=${field}><b>${field}</b>: ${valueWords(before)} → ${valueWords(after)}</li>`)}
-    </ul>
-    <button class=${reset ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
-      ${button} ${board}</button>
+    ${created && html`<p>${definitionWords(definition)}</p>`}
+    ${changes.length > 0
+      && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks labeled />`}
+    <div class="actions">
+      <button class=${reset ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
+        ${button} ${board}</button>
+    </div>
   </article>`;
 }
 
-function valueWords(value) {
-  if (value === null) return "the default";
-  if (Array.isArray(value)) return value.map(windowWords).join(", ");
-  return typeof value === "object" ? JSON.stringify(value) : String(value);
-}
-
-function windowWords({ name, ...others }) {
-  const set = Object.entries(others).filter(([, value]) => value !== null && value !== true);
-  const settings = set.map(([field, value]) => `${field} ${valueWords(value)}`).join(", ");
-  return settings ? `${name} (${settings})` : name;
+// One line per item of a list. Those that the other side has too are muted.
+function lines(value, other) {
+  const texts = (items) => (Array.isArray(items) ? items.map(valueWords)
+    : [items?.constructor === Object ? optionWords(items) : valueWords(items)]);
+  return texts(value).map((text) => html`<div class=${texts(other).includes(text) ? "muted" : ""}>${text}</div>`);
 }

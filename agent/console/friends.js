@@ -2,9 +2,9 @@
 import { call, pathOf, useChange } from "./api.js";
 import { html, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
+import { Ranks } from "./table.js";
 
-// `Table` renders the ranked entries.
-export function Friends({ board, window, Table }) {
+export function Friends({ view: { board, window, noun } }) {
   const [result, setResult] = useState(null);
   const compare = useChange(async (text) => {
     setResult(null);
@@ -22,7 +22,7 @@ export function Friends({ board, window, Table }) {
       <button aria-busy=${compare.busy}>Compare</button>
     </form>
     <${ProblemBox} problem=${compare.problem} />
-    ${result?.total > 0 && html`<${Table} entries=${result.entries} />`}
+    ${result?.total > 0 && html`<${Ranks} entries=${result.entries} noun=${noun} />`}
     ${result?.missing.length > 0 && html`<p>Not ranked: ${result.missing.map((name, index) =>
       html`${index > 0 && ", "}<bdi>${name}</bdi>`)}</p>`}`;
 }

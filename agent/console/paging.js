@@ -1,88 +1,77 @@
-// Paging through a window's ranks or final standings, and downloading them.
-import { call, useChange } from "./api.js";
-import { html } from "./html.js";
+// One page of ranks or final standings, with the controls that turn pages and jump to a rank.
+import { html, useRef, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
+import { Ranks } from "./table.js";
 import { number } from "./words.js";
 
-const DOWNLOAD_PAGE = 1_000;
-// Must match cluster/tables/text.py, which removes the apostrophe on import.
-const NEEDS_APOSTROPHE = [
-  /^[=+\-@\uff1d\uff0b\uff0d\uff20]/,
-  /^[\p{White_Space}\x1c-\x1f]|[\p{White_Space}\x1c-\x1f]$/u,
-  /^\d(([.,]\d+)?[eE]\+|[.,]\d+[eE])\d{2,3}$/,
-  /^#(NAME\?|N\/A|(REF|VALUE|DIV\/0|NUM|ERROR)!)$/,
-];
-const INNER_FORMULA = /(?<=[;|\t\r\n])(?=['" ]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g;
-const SEPARATOR = /[,;|"\p{White_Space}]/u;
+export const PAGE = 25;
 
-// The query of the following page, or null. Ranks have a cursor; final standings only an offset.
-function nextQuery({ next, offset, entries, total }) {
+// The query of the following page, or null. Ranks have a cursor; other lists only an offset.
+export function nextQuery({ next, offset, entries, total }) {
   if (next) return `cursor=${encodeURIComponent(next)}`;
   const end = offset + entries.length;
   return entries.length && end < total ? `offset=${end}` : null;
 }
 
-// `trail` holds the queries of the pages visited after the first.
-export function Pager({ page, trail, setTrail }) {
+function previousQuery({ previous, offset, total }) {
+  const start = Math.min(offset, total) - PAGE;
+  if (start <= 0) return "";
+  return previous ? `cursor=${encodeURIComponent(previous)}` : `offset=${start}`;
+}
+
+// `query` is empty on the first page. `rank` is set if the page was reached by a jump.
+export function usePaging() {
+  const [state, setState] = useState({ query: "" });
+  return {
+    ...state,
+    turn: (query) => setState({ query }),
+    jump: (rank) => setState({ query: rank > 1 ? `offset=${rank - 1}` : "", rank }),
+  };
+}
+
+export function Pager({ page, paging: { query, turn } }) {
   const next = page && nextQuery(page);
-  if (!next && !trail.length) return null;
-  return html`<p class="pager">
-    <button class="quiet" disabled=${!trail.length} onClick=${() => setTrail(trail.slice(0, -1))}>
+  if (!next && !query) return null;
+  return html`<div class="pager">
+    <button class="quiet" disabled=${!query} onClick=${() => turn("")}>Top</button>
+    <button class="quiet" disabled=${!query || !page} onClick=${() => turn(previousQuery(page))}>
       Previous</button>
     ${page?.entries.length > 0 && html`<span>
       ${number(page.offset + 1)}–${number(page.offset + page.entries.length)}</span>`}
-    <button class="quiet" disabled=${!next} onClick=${() => setTrail([...trail, next])}>
-      Next</button>
-  </p>`;
+    <button class="quiet" disabled=${!next} onClick=${() => turn(next)}>Next</button>
+  </div>`;
 }
 
-export function save(blob, file) {
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(blob);
-  link.download = file;
-  link.click();
-  URL.revokeObjectURL(link.href);
+function RankJump({ jump }) {
+  const submit = (event) => {
+    event.preventDefault();
+    jump(event.target.rank.valueAsNumber);
+  };
+  return html`<form class="jump" onSubmit=${submit}>
+    <input name="rank" type="number" min="1" required aria-label="Go to rank" placeholder="rank" />
+    <button class="quiet">Go</button>
+  </form>`;
 }
 
-function memberCell(name) {
-  const bare = name.replace(/^'+/, "");
-  const guarded = name.replace(INNER_FORMULA, "'");
-  const marked = guarded !== name || NEEDS_APOSTROPHE.some((pattern) => pattern.test(bare));
-  return marked ? `'${guarded}` : name;
-}
-
-function dataCell(data) {
-  if (data == null) return "";
-  return JSON.stringify(data).replaceAll(";", "\\u003b").replaceAll("|", "\\u007c");
-}
-
-function csvLine(cells) {
-  const quoted = (cell) => `"${String(cell ?? "").replaceAll('"', '""')}"`;
-  return `${(SEPARATOR.test(cells.join("")) ? cells.map(quoted) : cells).join(",")}\r\n`;
-}
-
-// Writes the format of `tallyring board export`. `url` already has a query.
-export function CsvDownload({ url, file, definition }) {
-  const download = useChange(async () => {
-    const columns = definition.columns?.map(({ name }) => name);
-    const rows = [["rank", "member", ...(columns ?? ["score"]), "reached_at", "name", "data"]];
-    const seen = new Set(); // a member whose score falls meanwhile is returned again
-    for (let query = "offset=0"; query; ) {
-      const page = await (await call("GET", `${url}&limit=${DOWNLOAD_PAGE}&${query}`)).json();
-      for (const { rank, member, score, reached_at: at, profile, data } of page.entries) {
-        if (member === null || seen.has(member)) continue; // null: erased
-        seen.add(member);
-        const scores = columns?.map((name) => score[name]) ?? [score];
-        rows.push([rank, memberCell(member), ...scores, at, memberCell(profile?.name ?? ""), dataCell(data)]);
-      }
-      query = nextQuery(page);
-    }
-    const used = [-2, -1].filter((at) => rows.some((row, index) => index > 0 && row.at(at)));
-    const lines = rows.map((row) => csvLine([...row.slice(0, -2), ...used.map((at) => row.at(at))]));
-    save(new Blob(["\ufeff", ...lines], { type: "text/csv" }), file);
-  });
+// The previous page stays visible while the next one loads, so that the layout does not jump.
+// `title` and `intro` are functions of the page.
+export function RankPage({ title, intro, page: loaded, problem, paging, noun, groupLink, actions }) {
+  const last = useRef();
+  if (loaded || problem) last.current = loaded;
+  const page = last.current;
+  if (!page && !paging.query) return html`<${ProblemBox} problem=${problem} />`;
+  const isPastEnd = page?.total > 0 && !page.entries.length;
   return html`
-    <button class="quiet" aria-busy=${download.busy} onClick=${() => download.run()}>
-      Download CSV</button>
-    <${ProblemBox} problem=${download.problem} />`;
+    <${ProblemBox} problem=${problem} />
+    <article>
+      ${page && html`<div class="heading">
+        <h2>${title(page)}</h2>
+        ${page.total > 0 && html`<${RankJump} jump=${paging.jump} />`}
+      </div>`}
+      ${page && intro && html`<p class="note">${intro(page)}</p>`}
+      ${isPastEnd && html`<p role="status">The ranking ends at position ${number(page.total)}.</p>`}
+      ${page && !isPastEnd && html`<${Ranks} entries=${page.entries} noun=${noun} groupLink=${groupLink}
+        marked=${paging.rank && page.entries[paging.rank - 1 - page.offset]} />`}
+      <div class="actions"><${Pager} page=${loaded} paging=${paging} />${actions}</div>
+    </article>`;
 }

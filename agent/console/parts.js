@@ -1,4 +1,4 @@
-// What several views show: problems, sections to open, players, and times.
+// What several views show: problems, tables, sections to open, players, and times.
 import { useChange } from "./api.js";
 import { html, useState } from "./html.js";
 import { playerLink, time } from "./words.js";
@@ -9,6 +9,22 @@ export function ProblemBox({ problem }) {
     <strong>${problem.message}</strong>
     ${problem.hint && html`<p>${problem.hint}</p>`}
   </article>`;
+}
+
+// A column is [title, function of a row, kind]; false ones are skipped. The kinds are `name` (the
+// row's header), `number`, `narrow`, `block` (which wraps) and `optional` (hidden on a phone).
+// With `stacks`, a phone shows a row on several lines, and with `labeled` it repeats the titles.
+export function Table({ columns: all, rows, keyOf, marked, stacks, labeled }) {
+  const columns = all.filter(Boolean);
+  const cell = (row) => ([title, content, kind]) => (kind === "name"
+    ? html`<th scope="row" class=${kind}>${content(row)}</th>`
+    : html`<td class=${kind} data-title=${labeled ? title : undefined}>${content(row)}</td>`);
+  return html`<div class="wide"><table class=${stacks ? "stacks" : undefined}>
+    <thead><tr>${columns.map(([title, , kind]) => html`<th scope="col" class=${kind}>${title}</th>`)}</tr></thead>
+    <tbody>${rows.map((row) => html`
+      <tr key=${keyOf(row)} aria-current=${row === marked || undefined}>${columns.map(cell(row))}</tr>`)}
+    </tbody>
+  </table></div>`;
 }
 
 // A section to open: its content is made, and loads its data, once it is open.
@@ -42,7 +58,7 @@ export const PlayerLink = ({ name, profile }) => html`
   <a href=${playerLink(name)}><bdi>${profile?.name ?? name}</bdi></a>${profile && html`${" "}
   <small><bdi>${name}</bdi></small>`}`;
 
-// The API finds players by their whole name: `find` gets what was typed.
+// The API finds players by their whole ID: `find` gets what was typed.
 export function PlayerSearch({ label, name, find }) {
   const submit = (event) => {
     event.preventDefault();
@@ -51,7 +67,7 @@ export function PlayerSearch({ label, name, find }) {
   return html`<form role="search" onSubmit=${submit}>
     <label for="player">${label}</label>
     <div role="group">
-      <input id="player" type="search" defaultValue=${name} placeholder="exact name" required />
+      <input id="player" type="search" defaultValue=${name} placeholder="exact ID" required />
       <button>Show</button>
     </div>
   </form>`;

@@ -1,16 +1,15 @@
-// One player: its ranks on all boards and why, its bans, and its results.
+// One player: ranks on all boards, score breakdowns, bans and results.
 import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
+import { Breakdown } from "./breakdown.js";
 import { Correction } from "./correction.js";
-import { html, useEffect, useRef, useState } from "./html.js";
+import { html, useRef, useState } from "./html.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
-import { DisplayName } from "./profile.js";
-import { story } from "./story.js";
-import { number, playerLink, plural, scoreText, windowWords } from "./words.js";
+import { Places, loadPlaces } from "./places.js";
+import { DisplayName, ProfileForm, useProfile } from "./profile.js";
+import { nounOf, playerLink, plural, scoreText } from "./words.js";
 
 const EVERY_MS = 10_000;
-const READS = 100; // of one request
-const READS_MAX = 1_000; // windows that are looked at
 const HISTORIES_MAX = 20; // boards whose bans are looked up, those that were lifted among them
 const OTHERS_MAX = 100; // boards without a rank that are listed
 const LISTED = 100; // bans, and results
@@ -53,17 +52,9 @@ function BanWords({ board, until, reason, by, at }) {
 // include it.
 async function loadProfile(member, isAdmin, position) {
   const boards = await allBoards();
-  const reads = boards
-    .flatMap(({ board, windows }) => windows.map((its) => ({ board, window: its.window ?? its.name, member })))
-    .slice(0, READS_MAX);
-  const ranks = [];
-  for (let start = 0; start < reads.length; start += READS) {
-    const path = `v1/ranks${position && `?after=${position}`}`;
-    const answer = await call("POST", path, { reads: reads.slice(start, start + READS) });
-    ranks.push(...(await answer.json()).reads.filter((read) => read.rank));
-  }
-  const bans = isAdmin ? await loadBans(member, ranks) : { standing: [], history: [] };
-  return { boards, ranks, bans };
+  const places = await loadPlaces(member, boards, position);
+  const bans = isAdmin ? await loadBans(member, places.ranks) : { standing: [], history: [] };
+  return { boards, places, bans };
 }
 
 async function loadBans(member, ranks) {
@@ -86,6 +77,7 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
   const position = useRef("");
   const load = () => loadProfile(name, isAdmin, position.current);
   const { data, problem, reload } = usePolled(load, EVERY_MS);
+  const profile = useProfile(name, boardsOf === "*");
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   // Every change that a part of this view makes goes through here.
   const change = async (method, path, body) => {
@@ -94,31 +86,42 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
     reload();
     return outcome;
   };
-  const { boards, ranks, bans } = data;
-  const ranksOn = (board) => ranks.filter((rank) => rank.board === board.board);
-  const ranked = boards.filter((board) => ranksOn(board).length);
-  const others = boards.filter((board) => !ranksOn(board).length);
+  const { boards, places, bans } = data;
+  const { ranks, finals } = places;
+  const isRanked = ({ board }) => ranks.some((rank) => rank.board === board);
+  const ranked = boards.filter(isRanked);
+  const others = boards.filter((board) => !isRanked(board));
+  const nouns = new Set(ranked.map(nounOf));
+  const [noun] = nouns.size === 1 ? nouns : ["player"];
+  const isComplete = !places.problem && !places.isTruncated;
   const row = (board) => html`<${OnBoard} key=${board.board} board=${board} name=${name}
-    ranks=${ranksOn(board)} change=${isAdmin && change} />`;
+    ranks=${ranks} change=${isAdmin && change} />`;
   return html`
     <h1><bdi>${name}</bdi></h1>
-    <${ProblemBox} problem=${problem} />
+    <${DisplayName} profile=${profile.data} />
+    <${ProblemBox} problem=${problem ?? places.problem} />
     ${bans.standing.map((ban) => html`
       <${Standing} key=${ban.board ?? ""} ban=${ban} change=${change} />`)}
-    <p>${ranked.length
-      ? `Ranked on ${plural(ranked.length, "board")}. Open a board for details.`
-      : "Not ranked on any board."}</p>
+    <article>
+      <h2>${ranked.length || !isComplete
+        ? `Ranked on ${isComplete ? "" : "at least "}${plural(ranked.length, "board")}`
+        : "Not ranked on any board"}</h2>
+      ${places.problem && html`<p class="note">Some ranks could not be read.</p>`}
+      ${places.isTruncated && html`<p class="note">There are too many boards to check them all.</p>`}
+      ${ranks.length + finals.length > 0 && html`<${Places} member=${name} ranks=${ranks} finals=${finals} />`}
+    </article>
     ${ranked.map(row)}
     ${others.length > 0 && html`
-      <${Card} key="others" title=${`Not ranked on ${plural(others.length, "board")}`}>
+      <${Card} key="others" title=${`Other boards (${others.length})`}>
         ${others.slice(0, OTHERS_MAX).map(row)}
       <//>`}
-    ${boardsOf === "*" && html`<${DisplayName} key=${name} member=${name} change=${mayWrite && change} />`}
-    ${isAdmin && html`<${Card} key="ban" title="Ban this player">
-      <${BanForm} name=${name} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
+    ${mayWrite && profile.data !== undefined && html`<${Card} key="profile" title="Edit the profile">
+      <${ProfileForm} member=${name} profile=${profile.data} change=${change} changed=${profile.reload} /><//>`}
+    ${isAdmin && html`<${Card} key="ban" title=${`Ban this ${noun}`}>
+      <${BanForm} name=${name} noun=${noun} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
     <//>`}
-    ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title="Erase this player">
-      <${Erasure} name=${name} /><//>`}
+    ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title=${`Erase this ${noun}`}>
+      <${Erasure} name=${name} noun=${noun} /><//>`}
     ${bans.history.length > 0 && html`<${History} history=${bans.history} />`}`;
 }
 
@@ -132,7 +135,7 @@ function Standing({ ban, change }) {
   </article>`;
 }
 
-function BanForm({ name, boards, everywhere, change }) {
+function BanForm({ name, noun, boards, everywhere, change }) {
   const ban = useChange(async (form) => {
     const days = Number(form.days.value);
     const until = days ? Date.now() + days * DAY_MS : null;
@@ -144,7 +147,7 @@ function BanForm({ name, boards, everywhere, change }) {
     ban.run(event.target);
   };
   return html`
-    <p>A banned player is hidden in every region. Scores are kept and reappear when the ban is
+    <p>A banned ${noun} is hidden in every region. Scores are kept and reappear when the ban is
       lifted or expires.</p>
     <form onSubmit=${submit}>
       <div class="fields">
@@ -169,13 +172,13 @@ function BanForm({ name, boards, everywhere, change }) {
     <${ProblemBox} problem=${ban.problem} />`;
 }
 
-function Erasure({ name }) {
+function Erasure({ name, noun }) {
   const path = pathOf("members", name);
   const look = async () => {
     const { cells } = await (await call("DELETE", `${path}?dry_run=true`)).json();
     const boards = Object.keys(cells).filter((board) => !board.startsWith("~"));
     return [
-      ...boards.map((board) => `all of this player's data on ${board}`),
+      ...boards.map((board) => `all of this ${noun}'s data on ${board}`),
       "bans and ban history",
       "the name, which cannot be reused",
     ];
@@ -199,34 +202,12 @@ function History({ history }) {
 }
 
 function OnBoard({ board, name, ranks, change }) {
-  const title = html`<strong>${board.board}</strong>
-    ${ranks.map((its) => html`<span class="rank" key=${its.window}>
-      ${windowWords(its.window)}: <b>${number(its.rank)}</b> of ${number(its.total)}</span>`)}`;
   const keepsResults = board.definition.results === "keep";
-  return html`<${Card} title=${title}>
-    ${board.windows.map((its) => its.window ?? its.name).map((window) => html`
-      <${Why} key=${window} board=${board} window=${window} name=${name} ranks=${ranks} />`)}
-    ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}
+  return html`<${Card} title=${html`Details on <strong>${board.board}</strong>`}>
+    <${Breakdown} board=${board} member=${name} ranks=${ranks} />
     ${keepsResults && html`<${Results} board=${board.board} name=${name} change=${change} />`}
+    ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}
   <//>`;
-}
-
-function Why({ board, window, name, ranks }) {
-  const options = `window=${encodeURIComponent(window)}`;
-  const load = async () => {
-    const explained = await get(`${pathOf("explain", board.board, name)}?${options}`);
-    const path = `${pathOf("boards", board.board, "entries", name)}?neighbors=1&${options}`;
-    return story(explained, explained.ranked ? await get(path) : null, board.definition);
-  };
-  const { data: sentences = [], problem, reload } = usePolled(load, EVERY_MS);
-  useEffect(() => {
-    reload(); // the ranks were read again, perhaps after a change
-  }, [ranks]);
-  return html`<section>
-    ${board.windows.length > 1 && html`<h3>${windowWords(window)}</h3>`}
-    <${ProblemBox} problem=${problem} />
-    ${sentences.map((sentence) => html`<p class="story" key=${sentence}>${sentence}</p>`)}
-  </section>`;
 }
 
 function Results({ board, name, change }) {

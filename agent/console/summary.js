@@ -34,15 +34,12 @@ function ranksWords({ state, lag_ms: lag, filled, to_fill: all }) {
 
 // What an operator should know though nothing has to be done at once.
 export function notesOf(ring) {
-  const { identity, finals, matrix, members } = ring;
+  const { identity, finals, members } = ring;
   const notes = [];
   if (identity.minted) notes.push(`This agent writes under a new identity: ${identity.minted}.`);
   if (identity.burnt) notes.push(`The next write begins a new identity: ${identity.burnt}.`);
   for (const [name, count] of Object.entries(finals.waiting)) {
     notes.push(`${plural(count, "closed window")} cannot be certified until ${name} catches up.`);
-  }
-  for (const link of matrix.filter((its) => its.region !== its.of && isBehind(its))) {
-    notes.push(`${link.region} lag behind ${link.of}: ${span(lagOf(link))}.`);
   }
   const versions = new Set(
     members.filter((its) => its.status === "active").map((its) => its.version),

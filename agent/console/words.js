@@ -28,10 +28,24 @@ export function time(text) {
 
 export const playerLink = (name) => `#/player/${encodeURIComponent(name)}`;
 
-export function boardLink(board, window) {
-  const link = `#/boards/${encodeURIComponent(board)}`;
-  return window ? `${link}?window=${encodeURIComponent(window)}` : link;
+// `options` may have a window, a group and a member; empty ones are omitted.
+export function boardLink(board, options = {}) {
+  const query = new URLSearchParams(Object.entries(options).filter(([, value]) => value)).toString();
+  return `#/boards/${encodeURIComponent(board)}${query && `?${query}`}`;
 }
+
+export const COUNTERS = "counters"; // the built-in board
+
+// What a board's members are. Likes, visitors and trends are counted for items, not for players.
+export function nounOf({ board, definition: { rule } }) {
+  if (board === COUNTERS) return "counter";
+  return ["distinct", "unique", "trend"].includes(rule) ? "item" : "player";
+}
+
+export const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+
+// The VALUE of a group given as NAME:VALUE.
+export const groupValue = (group) => group.slice(group.indexOf(":") + 1);
 
 // A window's id as people say it: `day:2026-11-30` is "day 2026-11-30".
 export const windowWords = (id) => (id === "all" ? "all time" : id.replace(/^season:([^:]+):|:/, (_, season) =>
@@ -66,7 +80,31 @@ export const TIES = {
   member: "ties are ordered by name",
 };
 
-export function definitionWords({ rule, order, ties, columns, decimals, best_of: bestOf, add = {}, windows = [] }) {
+// Options of a definition as "name value, ...", without those that are unset or an obvious default.
+export const optionWords = (options) => Object.entries(options)
+  .filter(([field, value]) => value != null && value !== OBVIOUS_DEFAULTS.get(field))
+  .map(([field, value]) => `${field} ${valueWords(value)}`)
+  .join(", ");
+const OBVIOUS_DEFAULTS = new Map([["certify", true], ["grow_only", false], ["zone", "UTC"]]);
+
+export function valueWords(value) {
+  if (value === null) return "not set";
+  if (Array.isArray(value)) return `[${value.map(valueWords).join("; ")}]`;
+  if (typeof value !== "object") return String(value);
+  if (typeof value.name !== "string") return `(${optionWords(value)})`;
+  const { name, ...others } = value;
+  return optionWords(others) ? `${name} (${optionWords(others)})` : name;
+}
+
+function bandWords({ name, ...bounds }) {
+  const [[bound, amount]] = Object.entries(bounds);
+  return `${name} (${bound.split("_")[0]} ${number(amount)}${bound.endsWith("percent") ? "%" : ""})`;
+}
+
+const groupingWords = ({ name, size }) => (size ? `${name} (divisions of ${number(size)})` : name);
+
+export function definitionWords(definition) {
+  const { rule, order, ties, columns, decimals, best_of: bestOf, add = {}, windows, bands, groups } = definition;
   let best = order === "low" ? "lower is better" : "higher is better";
   if (columns) best = `ranks follow ${columns.map(({ name }) => name).join(", then ")}`;
   let counts = RULES[rule];
@@ -79,5 +117,7 @@ export function definitionWords({ rule, order, ties, columns, decimals, best_of:
   const limits = Object.entries(add).map(([bound, value]) =>
     `at ${bound === "min" ? "least" : "most"} ${scoreText(value)}`);
   const entries = limits.length ? ` An entry adds ${limits.join(" and ")}.` : "";
-  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${schedules.join("")}${deadlines.join("")}`;
+  const rewards = (bands ? ` Bands: ${bands.map(bandWords).join(", ")}.` : "")
+    + (groups ? ` Groups: ${groups.map(groupingWords).join(", ")}.` : "");
+  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${schedules.join("")}${deadlines.join("")}${rewards}`;
 }

@@ -1,24 +1,21 @@
-"""Bands, certified lookups and the feed in both clients, the direct reader and the console."""
+"""Bands, certified lookups and the feed in both clients and the direct reader."""
 
 import asyncio
 import shutil
 from dataclasses import replace
 
 import pytest
-from playwright.async_api import expect
 from tallyring import AsyncClient, FinalChanged, NotCertified
 from tallyring.redis import AsyncReader
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.api_finals_rig import DAY, certifying_api
 from tests.integration.fixtures.barrier import settled
-from tests.integration.fixtures.console_rig import CHROMIUM, running_browser
 from tests.integration.fixtures.rewards_rig import certified_cup
 from tests.unit.client_types import FOLDER
 from tests.waiting import eventually
 
 NODE = shutil.which("node")
-WAIT_MS = 30_000
 
 
 @pytest.fixture
@@ -90,19 +87,3 @@ async def test_direct_reader_has_the_bands_of_the_api():
             return (await reader.rank("cup", "m3")).band
 
         await eventually(band, equals="new")
-
-
-@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-async def test_console(api):
-    async with running_browser() as browser:
-        page = await browser.new_page()
-        await page.goto(f"{api.url}/#/boards/b?window={DAY}")
-        first = page.get_by_role("row").nth(1)
-        await expect(first).to_contain_text("ann9goldred 1 of 2 (up)", timeout=WAIT_MS)
-        await first.get_by_role("button", name="red").click()
-        await expect(page.get_by_role("row").nth(2)).to_contain_text("2cy5down", timeout=WAIT_MS)
-        await page.get_by_label("Player on this board").fill("cy")
-        await page.get_by_role("button", name="Show", exact=True).click()
-        for text in ("certified rank 3 of 4", "team:red: 2 of 2 (down)"):
-            await expect(page.get_by_text(text)).to_be_visible(timeout=WAIT_MS)
-        await page.goto("about:blank")

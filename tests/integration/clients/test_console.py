@@ -106,22 +106,23 @@ async def test_a_cheater_is_found_banned_and_shown_again(
     await page.get_by_label("Player").fill(CHEATER)
     await page.get_by_role("button", name="Show").click()
     await page.locator("summary", has_text="duels").click()
-    await expect(page.get_by_text(f"{CHEATER} is number 1 of 23 with 1,204")).to_be_visible()
+    duels = page.get_by_role("row", name="duels season s4")
+    await expect(duels).to_contain_text("1 of 23 1,204")
     await page.get_by_role("row", name="duel-101").get_by_role("button").click()
     await page.get_by_role("button", name="Retract permanently").click()
-    await expect(page.get_by_text(f"{CHEATER} is number 1 of 23 with 802")).to_be_visible()
+    await expect(duels).to_contain_text("1 of 23 802")
 
     await page.get_by_text("Ban this player").click()
     await page.locator("select[name=days]").select_option("7 days")
     await page.get_by_label("Reason").fill("an aimbot")
     await page.get_by_role("button", name=f"Ban {CHEATER}").click()
-    await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
+    await expect(page.get_by_text("Not ranked on any board")).to_be_visible()
     _, ban = await answer(session, ring["eu"], "GET", f"/v1/bans/{CHEATER}")
     assert (ban["banned"], ban["reason"]) == (True, "an aimbot")
     assert ban["until"] is not None
 
     await page.get_by_role("button", name="Lift this ban").click()
-    await expect(page.get_by_text("Ranked on 2 boards.")).to_be_visible()
+    await expect(page.get_by_text("Ranked on 2 boards")).to_be_visible()
     await expect(page.get_by_role("listitem")).to_have_count(2)  # the history of the ban
 
 
@@ -131,7 +132,7 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     await page.goto(f"{ring['eu'].url}/#/boards")
     await page.get_by_text("Define a new board").click()
     await page.get_by_label("Name", exact=True).fill("medals")
-    await page.get_by_label("month").check()
+    await page.get_by_label("Add month").click()
     await page.get_by_role("button", name="Preview").click()
     await expect(page.get_by_text("medals will be created")).to_be_visible()
     assert (await answer(session, ring["eu"], "GET", "/v1/boards/medals"))[0] == 404
@@ -147,7 +148,7 @@ async def test_a_board_is_defined_changed_and_reset_after_a_preview(
     refusal = page.get_by_role("alert")
     await expect(refusal).to_contain_text(re.compile("rule.*'sum'"))
     await expect(refusal).to_contain_text("reset")  # the hint
-    await page.get_by_label("Reset").check()
+    await page.get_by_label("Reset: clear").check()
     await page.get_by_role("button", name="Preview").click()
     await expect(page.get_by_text("This cannot be undone.")).to_be_visible()
     await page.get_by_role("button", name="Reset medals").click()
@@ -229,11 +230,11 @@ async def test_a_score_is_set_and_removed(ring, page, session):
     for label, value in (("New points", "1"), ("New goals", "0"), ("Reason", INJECTED)):
         await page.get_by_label(label).fill(value)
     await page.get_by_role("button", name="Set score").click()
-    await expect(page.get_by_text("number 1 of 1 with points 1, goals 0")).to_be_visible()
+    await expect(page.get_by_role("row", name="1 of 1 points 1, goals 0")).to_be_visible()
     await expect(page.get_by_text(INJECTED)).to_be_visible()
     await page.get_by_label("Remove the score").check()
     await page.get_by_role("button", name="Remove score").click()
-    await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
+    await expect(page.get_by_text("Not ranked on any board")).to_be_visible()
 
 
 async def test_views_fit_on_a_phone(ring: LocalRing, page: Page) -> None:
@@ -243,6 +244,7 @@ async def test_views_fit_on_a_phone(ring: LocalRing, page: Page) -> None:
         "boards": "Boards",
         "boards/trophies": "trophies",
         "player/Ada": "Ada",
+        "finals": "Final standings",
         "graphs": "last hour",
     }.items():
         await page.goto(f"{ring['eu'].url}/#/{view}")  # only the hash changes: nothing is loaded
@@ -309,7 +311,7 @@ async def test_a_token_that_may_read_sees_no_buttons_that_write(tmp_path: Path, 
         await expect(page.get_by_text("No scores")).to_be_visible()  # the live stream
         await expect(page.get_by_text("Change or reset")).to_have_count(0)
         await page.goto(f"{api.url}/#/player/ann")
-        await expect(page.get_by_text("Not ranked on any board.")).to_be_visible()
+        await expect(page.get_by_text("Not ranked on any board")).to_be_visible()
         await expect(page.get_by_text("Ban this player")).to_have_count(0)
 
         await page.get_by_role("button", name="Sign out").click()
@@ -319,6 +321,8 @@ async def test_a_token_that_may_read_sees_no_buttons_that_write(tmp_path: Path, 
         await expect(page.get_by_text("Define a new board")).to_have_count(1)
         await expect(page.get_by_role("link", name="other")).to_have_count(0)
         await expect(page.get_by_role("link", name="Ring", exact=True)).to_have_count(0)
+        await page.get_by_role("link", name="Finals").click()  # this token must name a board
+        await expect(page.get_by_text("No window has been certified yet.")).to_be_visible()
         await page.goto("about:blank")  # its calls end before the agent does
 
 
@@ -336,10 +340,11 @@ async def test_a_final_is_shown_and_downloaded(tmp_path: Path, page: Page) -> No
         await page.goto("about:blank")
 
 
-async def test_deadline_and_absent_agents_are_shown(tmp_path: Path, page: Page) -> None:
+async def test_deadline_absent_agents_and_doubts_are_shown(tmp_path: Path, page: Page) -> None:
     async def by_deadline(route):
         final = await (await route.fetch()).json()
         final["certificate"] |= {"mode": "deadline", "without": ["us"]}
+        final["entries"][0]["rank_uncertain"] = final["conflict"] = True
         await route.fulfill(json=final)
 
     async with certifying_api(tmp_path) as api:
@@ -351,6 +356,8 @@ async def test_deadline_and_absent_agents_are_shown(tmp_path: Path, page: Page) 
         await expect(page.get_by_text("certifies each day 6h after it closes")).to_be_visible()
         await page.get_by_label("Window").select_option("day 2026-11-30")
         await expect(page.get_by_text("by eu-1 without us after the deadline")).to_be_visible()
+        await expect(page.get_by_role("row").nth(1)).to_contain_text("1 rank uncertain")
+        await expect(page.get_by_role("alert")).to_contain_text("conflicting certificates")
         await page.unroute_all(behavior="ignoreErrors")
         await page.goto("about:blank")
 
@@ -410,6 +417,8 @@ async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: 
     await expect(heading).to_contain_text("but us cannot be reached")
     await expect(page.get_by_text(re.compile("us (has not responded|is down)"))).to_be_visible()
     await expect(page.get_by_text("No action needed")).to_have_count(0)
+    await expect(page.locator(".map .behind")).to_have_count(1)
+    await expect(page.get_by_text("Notices")).to_have_count(0)  # the diagram shows the lag
     process.send_signal(signal.SIGCONT)
     await expect(heading).to_contain_text("all in sync")
     board = await page.context.new_page()

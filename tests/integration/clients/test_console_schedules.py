@@ -38,5 +38,5 @@ async def test_gap_shows_the_latest_occurrence(tmp_path, page):  # noqa: F811
         await expect(friends.get_by_text(f"Not ranked: {INJECTED}")).to_be_visible()
 
         await page.goto(f"{api.url}/#/player/ann")
-        await expect(page.get_by_text("season cup, 2026-11-30: 3 of 3")).to_be_visible()
+        await expect(page.get_by_role("row", name="season cup, 2026-11-30 3 of 3")).to_be_visible()
         await page.goto("about:blank")

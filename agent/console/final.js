@@ -1,0 +1,78 @@
+// A window's certified final standings: pages, downloads, and one member's result.
+import { call, get, pathOf, useChange, usePolled } from "./api.js";
+import { CsvDownload, fileName, save } from "./csv.js";
+import { html } from "./html.js";
+import { PAGE, RankPage, usePaging } from "./paging.js";
+import { ProblemBox } from "./parts.js";
+import { Ranks } from "./table.js";
+import { boardLink, number, plural } from "./words.js";
+
+const EVERY_MS = 10_000;
+const EXPORT_MS = 600_000;
+const CONFLICT = {
+  message: "These standings have conflicting certificates.",
+  hint: "Do not pay rewards until they are revised with 'tallyring certify --revise'.",
+};
+
+const pathOfFinal = ({ board, window }, ...parts) =>
+  pathOf("boards", board, "windows", window, "final", ...parts);
+const groupLinks = ({ board, window }) => (group) => boardLink(board, { window, group });
+
+export function Final({ view }) {
+  const paging = usePaging();
+  const { board, window, group, noun } = view;
+  const url = `${pathOfFinal(view)}?${new URLSearchParams({ profiles: true, ...(group && { group }) })}`;
+  const load = () => get(`${url}&limit=${PAGE}&${paging.query || "offset=0"}`);
+  const { data: page, problem } = usePolled(load, EVERY_MS, paging.query);
+  const title = ({ total }) => html`
+    Final standings of ${plural(total, noun)}${group && html` in <bdi>${group}</bdi>`}`;
+  const actions = page && html`
+    <${CsvDownload} url=${`${url}&version=${page.certificate.version}`} view=${view} />
+    <${Export} view=${{ board, window }} hash=${page.certificate.hash} />`;
+  return html`
+    <${ProblemBox} problem=${page?.conflict && CONFLICT} />
+    <${RankPage} title=${title} page=${page} problem=${problem} paging=${paging} noun=${noun}
+      groupLink=${groupLinks(view)} actions=${actions} intro=${certificateWords} />
+    ${group && html`<p><a href=${boardLink(board, { window })}>← all ${noun}s</a></p>`}`;
+}
+
+function certificateWords({ certificate: { agents, mode, without }, conflict, late }) {
+  const agreed = Array.isArray(agents) ? agents.join(", ") : plural(agents, "agent");
+  const excluded = without.length > 0 ? ` without ${without.join(", ")}` : "";
+  const when = mode === "deadline" ? " after the deadline" : "";
+  return [
+    `Certified by ${agreed}${excluded}${when}.`,
+    !conflict && "These standings are frozen and identical in every region.",
+    late > 0 && `${plural(late, "score")} changed after certification.`,
+  ].filter(Boolean).join(" ");
+}
+
+function Export({ view, hash }) {
+  const file = fileName(view, "jsonl");
+  const { data: ring } = usePolled(() => get("v1/ring/keys"), EVERY_MS);
+  const download = useChange(async () => {
+    const lines = await call("GET", `${pathOfFinal(view)}?format=jsonl`, undefined, {}, EXPORT_MS);
+    save(await lines.blob(), file);
+  });
+  return html`
+    <button class="quiet" aria-busy=${download.busy} onClick=${() => download.run()}>
+      Download export</button>
+    <${ProblemBox} problem=${download.problem} />
+    <details>
+      <summary>Verify the signature</summary>
+      ${ring && html`<pre><code>tallyring final verify ${file} --key ${ring.keys[0].public_key}</code></pre>`}
+      <p>Hash: <code>${hash}</code></p>
+    </details>`;
+}
+
+export function CertifiedResult({ view, member }) {
+  const load = () => get(`${pathOfFinal(view, member)}?profiles=true`);
+  const { data: result, problem } = usePolled(load, EVERY_MS);
+  if (problem || !result) return html`<${ProblemBox} problem=${problem} />`;
+  return html`
+    <${ProblemBox} problem=${result.conflict && CONFLICT} />
+    <article>
+      <h2><bdi>${member}</bdi>: certified rank ${number(result.rank)} of ${number(result.total)}</h2>
+      <${Ranks} entries=${[result]} noun=${view.noun} groupLink=${groupLinks(view)} />
+    </article>`;
+}

@@ -1,0 +1,100 @@
+// The ranks of a window that has no final standings: pages, and the rows around one member.
+// A `view` is { board, definition, window, group, noun }.
+import { Problem, call, get, pathOf, usePolled } from "./api.js";
+import { CsvDownload } from "./csv.js";
+import { html, useEffect, useState } from "./html.js";
+import { PAGE, RankPage, usePaging } from "./paging.js";
+import { ProblemBox } from "./parts.js";
+import { Ranks } from "./table.js";
+import { number, plural, span } from "./words.js";
+
+const EVERY_MS = 10_000;
+const RECONNECT_MS = 2_000;
+const ALIVE_MS = 3_000; // a stream is also silent while the agent hangs, so the agent is probed
+const AROUND = 5; // rows on each side of a member
+
+const queryOf = ({ window, group }) =>
+  new URLSearchParams({ profiles: true, window, ...(group && { group }) });
+
+// The first page from the agent's live stream. EventSource cannot send a token, so each connection
+// requests a single-use URL. `oldSince` is when updates stopped.
+function useTop(path) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    if (!path) return undefined;
+    let stream, timer, over;
+    const stopped = (problem) =>
+      setState(({ data, oldSince = Date.now() }) => ({ data, oldSince, problem }));
+    const close = () => {
+      stream?.close();
+      stream = null;
+      clearTimeout(timer);
+    };
+    const fail = (problem) => {
+      close();
+      if (over) return;
+      stopped(problem);
+      timer = setTimeout(open, RECONNECT_MS);
+    };
+    const probe = () => stream && call("GET", "v1/token", undefined, {}, ALIVE_MS).catch(fail);
+    const open = async () => {
+      close();
+      if (document.hidden) return;
+      try {
+        const { url } = await (await call("POST", path, undefined, {}, ALIVE_MS)).json();
+        if (over || document.hidden || stream) return;
+        stream = new EventSource(url.slice(1)); // relative
+      } catch (problem) {
+        fail(problem);
+        return;
+      }
+      stream.addEventListener("top", ({ data }) => setState({ data: JSON.parse(data) }));
+      stream.addEventListener("stale", ({ data }) => stopped(new Problem(JSON.parse(data))));
+      stream.onerror = () => fail();
+    };
+    document.addEventListener("visibilitychange", open);
+    open();
+    const probing = setInterval(probe, ALIVE_MS);
+    return () => {
+      over = true;
+      clearInterval(probing);
+      close();
+      setState({});
+      document.removeEventListener("visibilitychange", open);
+    };
+  }, [path]);
+  return state;
+}
+
+// The first page is live; later pages are polled.
+export function Current({ view }) {
+  const paging = usePaging();
+  const url = `${pathOf("boards", view.board, "entries")}?${queryOf(view)}`;
+  const top = useTop(!paging.query && `${pathOf("boards", view.board, "live")}?${queryOf(view)}&limit=${PAGE}`);
+  const load = async () => paging.query && get(`${url}&limit=${PAGE}&${paging.query}`);
+  const later = usePolled(load, EVERY_MS, paging.query);
+  const { data: page, problem, oldSince } = paging.query ? later : top;
+  const state = oldSince
+    ? html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`
+    : html`<small class="live">live</small>`;
+  const title = ({ total }) => (paging.query
+    ? plural(total, view.noun)
+    : html`Top of ${plural(total, view.noun)} ${state}`);
+  return html`<${RankPage} title=${title} page=${page} problem=${problem} paging=${paging}
+    noun=${view.noun} actions=${html`<${CsvDownload} url=${url} view=${view} />`} />`;
+}
+
+export function Around({ view, member }) {
+  const path = pathOf("boards", view.board, "entries", member);
+  const load = () => get(`${path}?${queryOf(view)}&neighbors=${AROUND}`);
+  const { data: own, problem } = usePolled(load, EVERY_MS);
+  if (!own) return html`<${ProblemBox} problem=${problem} />`;
+  const entries = [...own.neighbors, own].sort((one, two) => one.rank - two.rank);
+  return html`
+    <${ProblemBox} problem=${problem} />
+    <article>
+      <h2><bdi>${member}</bdi>: ${number(own.rank)} of ${number(own.total)}
+        ${own.group && html` in <bdi>${own.group}</bdi>`}</h2>
+      <${Ranks} entries=${entries} noun=${view.noun} marked=${own} />
+    </article>`;
+}

@@ -1,0 +1,58 @@
+// The table of ranked members, and its cells: scores, bands and places in groups.
+import { html } from "./html.js";
+import { PlayerLink, Table, Time } from "./parts.js";
+import { groupValue, number, scoreText } from "./words.js";
+
+const CLAMPED = "Redis cannot store a score beyond this limit, so the true score and the order of"
+  + " clamped rows are unknown. Widen the board's score range.";
+
+export function Score({ row: { score, clamped } }) {
+  if (!clamped) return scoreText(score);
+  const bound = typeof score === "number" && (score < 0 ? "≤ " : "≥ ");
+  return html`${bound}${scoreText(score)} <span class="tag warning" title=${CLAMPED}>clamped</span>`;
+}
+
+export const ClampedNote = ({ rows }) =>
+  rows.some((row) => row.clamped) && html`<p class="note">${CLAMPED}</p>`;
+
+export const Band = ({ name }) => name && html`<bdi class="tag">${name}</bdi>`;
+
+export const Uncertain = ({ row }) =>
+  row.rank_uncertain && html` <span class="tag warning">rank uncertain</span>`;
+
+export const Rank = ({ place: { rank, total } }) =>
+  html`<b>${number(rank)}</b> <span class="muted">of ${number(total)}</span>`;
+
+// A member's rank and band in one group. A division's ID is shortened; the title has all of it.
+export function GroupPlace({ place, href }) {
+  const value = groupValue(place.group);
+  const short = value.replace(/\/[0-9a-f]{6,}([0-9a-f]{3}-\d+)$/, "/…$1");
+  return html`<span class="place"><a href=${href} title=${value}><bdi>${short}</bdi></a>${" · "}
+    <${Rank} place=${place} /> <${Band} name=${place.band} /></span>`;
+}
+
+// `marked` is the highlighted row. `groupLink` returns the URL of a group in certified rows.
+// `extra` is one more column, as [title, function of a row].
+export function Ranks({ entries, noun, marked, groupLink, extra }) {
+  if (!entries.length) return html`<p>No scores in this window yet.</p>`;
+  const groupings = [...new Set(entries.flatMap((row) => Object.keys(row.groups ?? {})))].sort();
+  const member = ({ member: name, profile, banned }) => html`
+    ${name === null ? "erased" : html`<${PlayerLink} name=${name} profile=${profile} />`}
+    ${banned && html` <span class="tag warning">banned now</span>`}`;
+  const place = (name) => ({ groups = {} }) => Object.hasOwn(groups, name)
+    && html`<${GroupPlace} place=${groups[name]} href=${groupLink(groups[name].group)} />`;
+  const columns = [
+    ["rank", (row) => html`${number(row.rank)}<${Uncertain} row=${row} />`, "narrow"],
+    [noun, member, "name"],
+    [noun === "counter" ? "value" : "score", (row) => html`<${Score} row=${row} />`, "number"],
+    entries.some((row) => row.band !== undefined) && ["band", (row) => html`<${Band} name=${row.band} />`],
+    ...groupings.map((name) => [name, place(name)]),
+    extra,
+    entries.some((row) => row.reached_at)
+      && ["reached", (row) => html`<${Time} at=${row.reached_at} />`, "optional"],
+  ];
+  return html`
+    <${Table} columns=${columns} rows=${entries} marked=${marked}
+      keyOf=${(row) => row.member ?? row.member_digest} />
+    <${ClampedNote} rows=${entries} />`;
+}

@@ -1,0 +1,211 @@
+"""The console's board form sets options without JSON, and keeps those that it does not show."""
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import expect
+
+from tests.integration.clients.test_console import browser, page  # noqa: F401
+from tests.integration.fixtures.api_rig import running_api
+from tests.integration.fixtures.console_rig import CHROMIUM
+
+pytestmark = [
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+]
+SEASON = {"name": "season:cup", "start": "2087-03-06T00:00:07.250+01:00", "every": "7d"}
+WEEK = {"name": "week", "zone": "Asia/Kolkata", "week_start": "sunday", "reset_hour": 4}
+UNUSUAL = {
+    "sum": {
+        "grow_only": True,
+        "decimals": 2,
+        "ties": "last",
+        "key_retention": "2d",
+        "rate": {"per_member": 5, "per_s": 60},
+        "score": {"min": 0, "max": 999.99},
+        "add": {"max": 0.25},
+        "windows": [
+            WEEK | {"grace": "0s", "keep": "9d", "certify_after": "6h"},
+            SEASON | {"zone": "Europe/Berlin", "duration": "36h", "certify": False},
+        ],
+        "groups": [{"name": "league", "size": 30, "bands": [{"name": "up", "top_percent": 0.5}]}],
+    },
+    "mean": {"results": "keep", "best_of": 5, "min_entries": 2, "windows": [WEEK]},
+    "best": {"columns": [{"name": "ms", "min": 0, "max": 9.5, "order": "low", "decimals": 1}]},
+    "trend": {"half_life": "6h"},
+    "distinct": {"windows": [{"name": "last:7d", "zone": "America/Chicago", "reset_hour": 3}]},
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def api(tmp_path_factory):
+    async with running_api(tmp_path_factory.mktemp("form")) as running:
+        yield running
+
+
+async def definition_of(api, board):
+    return (await api.get(f"/v1/boards/{board}")).body["definition"]
+
+
+async def open_form(page, api, board=""):  # noqa: F811
+    await page.goto(f"{api.url}/#/boards/{board}")
+    await expect(page.get_by_role("heading", level=1)).to_have_text(board or "Boards")
+    await page.get_by_text("Change or reset" if board else "Define a new board").click()
+
+
+async def fill(part, values):
+    """Type each value key by key, as a user does, or select it."""
+    for label, value in values.items():
+        control = part.get_by_role("combobox", name=label).or_(part.get_by_label(label, exact=True))
+        kind = await control.get_attribute("type")
+        if await control.evaluate("control => control.tagName") == "SELECT":
+            await control.select_option(value)
+        elif kind == "datetime-local":
+            await control.fill(value)
+        else:
+            await control.clear()
+            await control.press_sequentially(value)
+
+
+async def submit(page, button):  # noqa: F811
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    async with page.expect_response(
+        lambda response: (
+            response.request.method in ("PUT", "POST")
+            and "?" not in response.url
+            and "/v1/boards/" in response.url
+        )
+    ) as saved:
+        await page.get_by_role("button", name=button).click()
+    assert (await saved.value).status == 200
+
+
+def part(page, name):  # noqa: F811
+    return page.get_by_role("region", name=name, exact=True)
+
+
+async def test_a_game_board_is_defined_on_a_phone_without_json(api, page):  # noqa: F811
+    await page.set_viewport_size({"width": 360, "height": 640})
+    await open_form(page, api)
+    limits = {"Lowest score": "-1000", "Highest score": "200000000", "Least per entry": "0"}
+    await fill(page, {"Name": "xp", "Most per entry": "500", **limits})
+    await part(page, "all time").get_by_role("button", name="Remove").click()
+    await page.get_by_label("Add season").click()
+    await part(page, "season").get_by_label("Season name").fill("cup")
+    cup = {"Start": "2087-03-06T00:00", "Time zone": "Europe/Berlin", "Repeat every": "7d"}
+    await fill(part(page, "season cup"), cup | {"Each lasts": "2d"})
+    await page.get_by_label("Add season").click()
+    await part(page, "season").get_by_label("Season name").fill("s1")
+    once = {"Time zone": "America/New_York", "Start": "2030-01-01T09:00", "End": "2030-07-01T09:00"}
+    await fill(part(page, "season s1"), once)
+    await page.get_by_label("Add week").click()
+    week = {"Time zone": "Asia/Tokyo", "Reset hour": "04:00", "First day": "Sunday"}
+    await fill(part(page, "week"), week)
+    await part(page, "week").get_by_role("button", name="Make default").click()
+    for number, values in enumerate(
+        (
+            {"Band": "silver", "Covers": "top percent", "Percent": "1.05"},
+            {"Band": "gold", "Ranks": "3"},
+        ),
+        1,
+    ):
+        await page.get_by_label("Add band").click()
+        await fill(part(page, f"band {number}"), values)
+    await part(page, "band 2").get_by_role("button", name="Move up").click()
+    for name in ("country", "league"):
+        await page.get_by_label("Add grouping").click()
+        await part(page, "grouping").get_by_label("Grouping name").fill(name)
+    league = part(page, "grouping league")
+    await league.get_by_label("Add band").click()
+    relegated = {"Band": "relegated", "Ranks": "5", "Covers": "bottom ranks"}
+    await fill(league, {"Division size": "30", **relegated})
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360
+    await submit(page, "Define xp")
+
+    await api.define(
+        "expected",
+        rule="sum",
+        score={"min": -1_000, "max": 200_000_000},
+        add={"min": 0, "max": 500},
+        windows=[
+            WEEK | {"zone": "Asia/Tokyo"},
+            SEASON
+            | {"start": "2087-03-06T00:00:00+01:00", "zone": "Europe/Berlin", "duration": "2d"},
+            {"name": "season:s1", "start": "2030-01-01T14:00:00Z", "end": "2030-07-01T13:00:00Z"},
+        ],
+        bands=[{"name": "gold", "top": 3}, {"name": "silver", "top_percent": 1.05}],
+        groups=[
+            {"name": "country"},
+            {"name": "league", "size": 30, "bands": [{"name": "relegated", "bottom": 5}]},
+        ],
+    )
+    assert await definition_of(api, "xp") == await definition_of(api, "expected")
+
+
+@pytest.mark.parametrize("rule", UNUSUAL)
+async def test_an_edit_changes_no_other_option(api, page, rule):  # noqa: F811
+    await api.define(rule, rule=rule, **UNUSUAL[rule])
+    before = await definition_of(api, rule)
+    await open_form(page, api, rule)
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    await expect(page.get_by_text("Nothing would change.")).to_be_visible()
+    await page.get_by_label("Add band").first.click()
+    await expect(page.get_by_text("Nothing would change.")).to_have_count(0)
+    await fill(part(page, "band 1").first, {"Band": "gold", "Ranks": "3"})
+    last = page.get_by_role("group", name="Time windows").get_by_role("region").last
+    title = await last.get_attribute("aria-label")
+    await last.get_by_role("button", name="Remove").click()
+    await page.get_by_label(f"Add {title}", exact=True).click()  # it returns with its options
+    await submit(page, f"Change {rule}")
+    assert await definition_of(api, rule) == before | {"bands": [{"name": "gold", "top": 3}]}
+
+
+async def test_limits_per_column_and_a_reset_to_another_rule(api, page):  # noqa: F811
+    columns = [{"name": name, "min": 0, "max": 99} for name in ("wins", "goals")]
+    await api.define("table", rule="sum", columns=columns, add={"max": {"wins": 1}})
+    await open_form(page, api, "table")
+    await fill(page, {"Most goals per entry": "9"})
+    await submit(page, "Change table")
+    assert (await definition_of(api, "table"))["add"] == {"max": {"wins": 1, "goals": 9}}
+
+    await api.define("plain", rule="sum", windows=[{"name": "day", "keep": "3d"}])
+    await open_form(page, api, "plain")
+    await expect(page.get_by_label("Reset hour")).to_be_disabled()
+    await page.get_by_label("Reset: clear").check()
+    await fill(page, {"Scoring rule": "distinct", "Reset hour": "05:00"})
+    await submit(page, "Reset plain")
+    after = await definition_of(api, "plain")
+    (day,) = after["windows"]
+    assert (after["rule"], day["keep"], day["reset_hour"]) == ("distinct", "3d", 5)
+
+
+async def test_mistakes_are_reported_and_replace_no_board(api, page):  # noqa: F811
+    await api.define("taken", rule="sum", rate={"per_member": 5})
+    await open_form(page, api)
+    preview = page.get_by_role("button", name="Preview", exact=True)
+    await fill(page, {"Name": "taken"})
+    await preview.click()
+    await expect(page.get_by_role("alert")).to_contain_text("taken already exists")
+    await expect(page.get_by_role("button", name="Change taken")).to_have_count(0)
+    await fill(page, {"Name": "free", "Least per entry": "9", "Most per entry": "1"})
+    await preview.click()
+    await expect(page.get_by_role("alert")).to_contain_text("add.min: 9 is greater than add.max")
+    await page.get_by_text("Edit as JSON").click()
+    for text in ("{", "[]", '{"windows": [null]}', '{"groups": [{"name": "a", "bands": 1}]}'):
+        await page.get_by_label("Definition", exact=True).fill(text)
+        await expect(page.get_by_text("not a valid definition")).to_be_visible()
+
+
+@pytest.mark.parametrize(
+    ("wall", "instant"),
+    [
+        ("2026-10-25T02:30", "2026-10-25T00:30:00Z"),  # occurs twice
+        ("2026-03-29T02:30", "2026-03-29T01:30:00Z"),  # is skipped
+        ("2026-03-29T12:00", "2026-03-29T10:00:00Z"),
+    ],
+)
+async def test_wall_clock_times_around_daylight_saving(api, page, wall, instant):  # noqa: F811
+    await page.goto(api.url)
+    convert = (
+        "async wall => (await import('/console/zones.js')).fromWallClock(wall, 'Europe/Berlin')"
+    )
+    assert await page.evaluate(convert, wall) == instant

@@ -1,0 +1,224 @@
+"""The console's tools for live operations: ranks, jumps, outliers, the feed and CSV downloads."""
+
+import csv
+import re
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import expect
+
+from tests.integration.clients.test_console import INJECTED, browser, page  # noqa: F401
+from tests.integration.fixtures.api_finals_rig import (
+    CERTIFY,
+    CLOSED,
+    DAY,
+    DAYS,
+    certified,
+    certifying_api,
+    final,
+    late_row,
+    listed_late,
+    set_clock,
+)
+from tests.integration.fixtures.api_rig import page as ranks
+from tests.integration.fixtures.console_rig import CHROMIUM
+
+pytestmark = [
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+]
+FORMULA = "=1+1"
+MEMBERS = 120  # more than one batch of reads
+LEAGUE = {"name": "league", "size": 100, "bands": [{"name": "@up", "top": 1}]}
+
+
+def score_of(rank):
+    return 50_000 if rank == 1 else 1_000 - rank
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def api(tmp_path_factory):
+    """Board `b` with a certified day. Member pN has rank N, and the odd ones have a clan."""
+    async with certifying_api(tmp_path_factory.mktemp("operations")) as running:
+        bands, groups = [{"name": "+gold", "top": 2}], [{"name": "clan"}, LEAGUE]
+        await running.define("b", rule="sum", windows=DAYS, bands=bands, groups=groups)
+        entries = [
+            {
+                "member": f"p{rank}",
+                "add": score_of(rank),
+                "groups": {"clan": FORMULA} if rank % 2 else {"league": "a/b"},
+            }
+            for rank in range(1, MEMBERS + 1)
+        ]
+        await running.post("/v1/boards/b/entries", {"entries": entries})
+        await running.call("PUT", "/v1/profiles/p1", {"name": INJECTED})
+        await set_clock(running, CLOSED)
+        await final(running)
+        await ranks(running, "b", "window=all")
+        yield running
+
+
+async def download(page):  # noqa: F811
+    async with page.expect_download() as started:
+        await page.get_by_role("button", name="Download CSV").click()
+    text = (await (await started.value).path()).read_text("utf-8-sig")
+    return list(csv.DictReader(text.splitlines()))
+
+
+async def test_a_players_ranks_are_a_table(api, page):  # noqa: F811
+    await page.set_viewport_size({"width": 360, "height": 640})
+    await page.goto(f"{api.url}/#/player/p2")
+    place = r"2 of 120 \+gold998league a/b/…\w+-1 · 1 of 60 @up"
+    await expect(page.locator("tbody tr")).to_have_text(
+        [re.compile(f"^ball time{place}"), re.compile(f"^bday 2026-11-30 final{place}")]
+    )
+    assert await page.locator(".wide").evaluate("box => box.scrollWidth <= box.clientWidth")
+    await page.get_by_role("link", name="a/b/").first.click()
+    await expect(page.get_by_text("Top of 60 players")).to_be_visible()
+
+
+async def test_unreadable_ranks_are_not_reported_as_unranked(api, page):  # noqa: F811
+    async def fail(route):
+        problem = {"status": 503, "code": "rank_store_down", "detail": "Redis is unreachable"}
+        await route.fulfill(json={"reads": [problem] * len(route.request.post_data_json["reads"])})
+
+    await page.route("**/v1/ranks", fail)
+    await page.goto(f"{api.url}/#/player/p2")
+    await expect(page.get_by_role("alert")).to_have_text("Redis is unreachable")
+    await expect(page.get_by_text("Not ranked")).to_have_count(0)
+    await page.goto(f"{api.url}/#/boards/b?window=all")
+    await page.get_by_role("button", name="Download CSV").click()
+    await expect(page.get_by_role("alert")).to_have_text("Redis is unreachable")
+
+
+@pytest.mark.parametrize("window", ["all", DAY])
+async def test_jump_to_a_rank(api, page, window):  # noqa: F811
+    async def jump(rank):
+        await page.get_by_label("Go to rank").fill(str(rank))
+        await page.keyboard.press("Enter")
+
+    await page.goto(f"{api.url}/#/boards/b?window={window}")
+    first = page.get_by_role("rowheader").first
+    await jump(60)
+    await expect(page.locator("tr[aria-current]")).to_contain_text("60p60940")
+    for button, member in (("Next", "p85"), ("Previous", "p60"), ("Previous", "p35")):
+        await page.get_by_role("button", name=button).click()
+        await expect(first).to_have_text(member)
+    await jump(MEMBERS + 1)
+    await expect(page.get_by_text("The ranking ends at position 120.")).to_be_visible()
+    await page.get_by_role("button", name="Top", exact=True).click()
+    await expect(first).to_have_text(f"{INJECTED} p1")
+
+
+async def test_outliers(api, page):  # noqa: F811
+    await page.goto(f"{api.url}/#/boards/b?window=all")
+    await page.get_by_text("Outliers").click()
+    card = page.locator("details", has_text="Outliers")
+    await expect(card).to_contain_text("1 outlier among 120 players")
+    await expect(card.locator("tbody tr")).to_contain_text([f"1{INJECTED} p150,000"])
+    await page.get_by_label("Window").select_option("day 2026-12-01")
+    await expect(card).to_contain_text("needs 20 players; this window has 0")
+
+
+@pytest.mark.parametrize("window", ["all", DAY])
+async def test_csv_has_groups_and_bands_as_text(api, page, window):  # noqa: F811
+    await page.goto(f"{api.url}/#/boards/b?window={window}")
+    rows = await download(page)
+    fields = ("member", "band", "clan", "clan.rank", "league", "league.rank", "league.band")
+    assert [tuple(row[field] for field in fields) for row in rows] == [
+        (
+            f"p{rank}",
+            "'+gold" if rank <= 2 else "",
+            *((f"'{FORMULA}", str(rank // 2 + 1)) if rank % 2 else ("", "")),
+            *(("", "") if rank % 2 else ("a/b", str(rank // 2))),
+            "'@up" if rank == 2 else "",
+        )
+        for rank in range(1, MEMBERS + 1)
+    ]
+    division = rows[1]["league.division"]
+    await page.goto(f"{api.url}/#/boards/b?window={window}&group=league:{division}")
+    await expect(page.get_by_role("heading", name="60 players")).to_be_visible()
+    rows = await download(page)
+    assert {row["league.division"] for row in rows} == {division}
+    assert [(row["rank"], row["band"]) for row in rows[:2]] == [("1", "'@up"), ("2", "")]
+
+
+async def test_final_standings_link_to_groups_and_certified_results(api, page):  # noqa: F811
+    await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+    first = page.get_by_role("row").nth(1)
+    await expect(first).to_contain_text(f"50,000+gold{FORMULA} · 1 of 60")
+    await first.get_by_role("link", name=FORMULA).click()
+    await expect(page.get_by_role("row").nth(2)).to_contain_text("2p3997")
+    await page.get_by_label("Player on this board").fill("p2")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_text("p2: certified rank 2 of 120")).to_be_visible()
+    await expect(first).to_contain_text("1 of 60 @up")
+
+
+async def test_counters_and_items_are_not_called_players(api, page):  # noqa: F811
+    await api.define("likes", rule="distinct")
+    await api.post("/v1/boards/likes/entries", {"member": "clip", "actor": "ann"})
+    await api.post("/v1/boards/counters/entries", {"member": "visits", "add": 7})
+    for board, member, noun in (("counters", "visits", "counter"), ("likes", "clip", "item")):
+        await ranks(api, board)
+        await page.goto(f"{api.url}/#/boards")
+        await page.get_by_role("link", name=re.compile(f"^{board}.*1 {noun},")).click()
+        await expect(page.get_by_text(f"Top of 1 {noun}")).to_be_visible()
+        await expect(page.get_by_role("main")).not_to_contain_text("player", ignore_case=True)
+        await page.get_by_role("link", name=member).click()
+        await expect(page.get_by_text(f"Erase this {noun}")).to_be_visible()
+
+
+async def test_clamped_scores_are_marked(api, page):  # noqa: F811
+    """test_clamped_reads.py covers when the API sets the mark, which takes a partition."""
+
+    async def clamp(route):
+        body = await (await route.fetch()).json()
+        for row in body.get("entries") or body["reads"]:
+            if row.get("member") == "p60" and "hash" not in row:
+                row["clamped"] = True
+        await route.fulfill(json=body)
+
+    await page.route(re.compile(r"/v1/ranks|/entries\?"), clamp)
+    await page.goto(f"{api.url}/#/boards/b?window=all")
+    await page.get_by_label("Go to rank").fill("59")
+    await page.keyboard.press("Enter")
+    marked = page.get_by_role("row").filter(has_text="clamped")
+    await expect(marked).to_contain_text(["60p60≥ 940 clamped"])
+    assert [row["member"] for row in await download(page) if row["clamped"]] == ["p60"]
+    await marked.get_by_role("link").click()
+    await expect(marked).to_contain_text(["60 of 120 ≥ 940 clamped"])
+    await expect(page.get_by_text("Widen the board's score range")).to_be_visible()
+    await page.unroute_all(behavior="ignoreErrors")
+
+
+async def test_the_feed_lists_revisions_newest_first(tmp_path, page):  # noqa: F811
+    async with certifying_api(tmp_path) as api:
+        await certified(api, ann=3)
+        await late_row(api, "bob", 5)
+        await listed_late(api, 1)
+        assert (await api.post(CERTIFY, {"revise": True})).status == 200
+        await final(api, version=1)
+        first, revised = (each["id"] for each in (await api.get("/v1/finals")).body["finals"])
+        await page.goto(f"{api.url}/#/finals")
+        rows = page.locator("tbody tr")
+        await expect(rows).to_have_text(
+            [re.compile(f"2current revision 1.*{revised}"), re.compile(f"1replaced.*{first}")]
+        )
+        await rows.get_by_role("link").click()  # only the current version is a link
+        await expect(page.get_by_text("Final standings of 2 players")).to_be_visible()
+        await page.goto("about:blank")
+
+
+async def test_a_long_feed_shows_its_end(api, page):  # noqa: F811
+    (item,) = (await api.get("/v1/finals?board=b")).body["finals"]
+    feed = [item | {"id": f"id-{number}."} for number in range(2_450)]
+
+    async def serve(route):
+        cursor = re.search(r"cursor=(\d+)", route.request.url)
+        start = int(cursor[1]) if cursor else 0
+        await route.fulfill(json={"finals": feed[start : start + 200], "next": str(start + 200)})
+
+    await page.route("**/v1/finals?*", serve)
+    await page.goto(f"{api.url}/#/finals")
+    await expect(page.locator("tbody code")).to_have_text([each["id"] for each in feed[:-201:-1]])
