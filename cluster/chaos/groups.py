@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
 import aiohttp
 
 from cluster.chaos.clients import REQUEST_S, request
+from cluster.chaos.latest_wins import all_items, first_date_ms, judge_converged, lost_members
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
@@ -20,9 +21,6 @@ from cluster.local_ring.agent import LocalAgent
 DIVISION_SIZE = 3
 ENTRIES = (2, 4)  # per member
 THINK_S = (0.0, 0.1)  # about the replication delay
-SETTLE_S = 30.0  # for Redis to be refilled, once the other boards have converged
-POLL_S = 0.1
-SHOWN_MAX = 20
 
 Rows = list[tuple[int, str, int]]
 """The rank, member and score of each row of a page."""
@@ -57,7 +55,7 @@ class Moves:
         self, ledger: Ledger, urls: Mapping[str, str], seed: int, until: Callable[[], bool]
     ) -> None:
         """Write until `until()`. Entries are dated, because faults skew the agents' clocks."""
-        chance, start_ms = Random(f"{seed} groups"), time.time_ns() // 10**6 - 2 * 86_400_000
+        chance, start_ms = Random(f"{seed} groups"), first_date_ms()
         timeout = aiohttp.ClientTimeout(total=REQUEST_S)
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while not until():
@@ -99,24 +97,12 @@ class Moves:
                 problems.append(f"{member} has the score {score} after {moves}")
             elif sorted(shown[member]) not in _possible_groups(counted):
                 problems.append(f"{member} is in {shown[member]} after {counted}")
-        return problems[:SHOWN_MAX]
+        return problems
 
     async def judge(self, ledger: Ledger, agents: Iterable[LocalAgent]) -> list[str]:
         """Wait until every region serves the same groups, and check those."""
-        members = (member for loss in ledger.losses for member in loss.members)
-        lost = {name for board, name in members if board == GROUPED.name}
-        deadline_s, agents = time.monotonic() + SETTLE_S, [*agents]
-        while True:
-            try:
-                views = [await _pages(agent) for agent in agents]
-                if all(view == views[0] for view in views):
-                    return self.wrong(views[0], lost)
-                why = "the regions serve different pages"
-            except (aiohttp.ClientError, TimeoutError) as error:
-                why = f"{type(error).__name__}: {error}"
-            if time.monotonic() > deadline_s:
-                return [f"the groups did not converge: {why}"]
-            await asyncio.sleep(POLL_S)
+        wrong = partial(self.wrong, lost=lost_members(ledger, GROUPED.name))
+        return await judge_converged("groups", [partial(_pages, agent) for agent in agents], wrong)
 
 
 def _possible_groups(moves: Collection[Move]) -> list[list[str]]:
@@ -128,24 +114,15 @@ def _possible_groups(moves: Collection[Move]) -> list[list[str]]:
 
 
 async def _pages(agent: LocalAgent) -> dict[str, Rows]:
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-
-        async def items(path: str, name: str, group: str = "") -> list[Any]:
-            query, listed = {"limit": "1000"} | ({"group": group} if group else {}), []
-            while True:
-                url = f"{agent.url}/v1/boards/{GROUPED.name}/{path}"
-                async with session.get(url, params=query) as response:
-                    page = await response.json()
-                listed += page[name]
-                if page["next"] is None:
-                    return listed
-                query["cursor"] = page["next"]
-
-        groups = await items("groups/country", "groups") + await items("groups/league", "groups")
-        return {
-            group: [
-                (row["rank"], row["member"], row["score"])
-                for row in await items("entries", "entries", group)
-            ]
-            for group in ["", *(each["group"] for each in groups)]
-        }
+    url, pages = f"{agent.url}/v1/boards/{GROUPED.name}", {}
+    async with aiohttp.ClientSession() as session:
+        groups = [
+            each["group"]
+            for grouping in ("country", "league")
+            for each in await all_items(session, f"{url}/groups/{grouping}", "groups")
+        ]
+        for group in ["", *groups]:
+            query = {"group": group} if group else None
+            rows = await all_items(session, f"{url}/entries", "entries", query)
+            pages[group] = [(row["rank"], row["member"], row["score"]) for row in rows]
+    return pages

@@ -4,26 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 
 import aiohttp
 from redis.asyncio import Redis
-from redis.exceptions import RedisError
 
 from agent.projection.profiles import PROFILES
 from agent.ranks.profiles import MARKER, profile_keys
 from cluster.chaos.clients import REQUEST_S, request
+from cluster.chaos.latest_wins import all_items, first_date_ms, judge_converged, lost_members
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.local_ring.agent import LocalAgent
 
 WRITES = (2, 5)  # per member
 THINK_S = (0.0, 0.15)  # about the replication delay
-SETTLE_S = 30.0  # for Redis to be refilled, once the scores have converged
-POLL_S = 0.1
-SHOWN_MAX = 20
 
 
 @dataclass(slots=True)
@@ -36,7 +33,7 @@ class Renames:
         self, ledger: Ledger, urls: Mapping[str, str], seed: int, until: Callable[[], bool]
     ) -> None:
         """Write until `until()`. Writes are dated, because faults skew the agents' clocks."""
-        chance, start_ms = Random(f"{seed} profiles"), time.time_ns() // 10**6 - 2 * 86_400_000
+        chance, start_ms = Random(f"{seed} profiles"), first_date_ms()
         timeout = aiohttp.ClientTimeout(total=REQUEST_S)
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while not until():
@@ -69,36 +66,19 @@ class Renames:
             }
             if names.get(member) not in (allowed if floor else {None, *allowed}):
                 problems.append(f"the profile of {member} is {names.get(member)}, not in {allowed}")
-        return problems[:SHOWN_MAX]
+        return problems
 
     async def judge(self, ledger: Ledger, agents: Iterable[LocalAgent]) -> list[str]:
         """Wait until every region's API and Redis have the same names, and check those."""
-        lost = {name for loss in ledger.losses for board, name in loss.members if board == PROFILES}
-        deadline_s, agents = time.monotonic() + SETTLE_S, [*agents]
-        while True:
-            try:
-                views = [await read(agent) for agent in agents for read in (_listed, _in_redis)]
-                if all(view == views[0] for view in views):
-                    return self.wrong(views[0], lost)
-                why = f"API and Redis of each region have {[*map(len, views)]} profiles"
-            except (aiohttp.ClientError, RedisError, TimeoutError) as error:
-                why = f"{type(error).__name__}: {error}"
-            if time.monotonic() > deadline_s:
-                return [f"the profiles did not converge: {why}"]
-            await asyncio.sleep(POLL_S)
+        readers = [partial(read, agent) for agent in agents for read in (_listed, _in_redis)]
+        wrong = partial(self.wrong, lost=lost_members(ledger, PROFILES))
+        return await judge_converged("profiles", readers, wrong)
 
 
 async def _listed(agent: LocalAgent) -> dict[str, str]:
-    names: dict[str, str] = {}
-    query: dict[str, str | int] = {"limit": 1_000}
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-        while True:
-            async with session.get(f"{agent.url}/v1/profiles", params=query) as response:
-                page = await response.json()
-            names |= {row["member"]: row["name"] for row in page["profiles"]}
-            if page["next"] is None:
-                return names
-            query["cursor"] = page["next"]
+    async with aiohttp.ClientSession() as session:
+        rows = await all_items(session, f"{agent.url}/v1/profiles", "profiles")
+    return {row["member"]: row["name"] for row in rows}
 
 
 async def _in_redis(agent: LocalAgent) -> dict[str, str]:
