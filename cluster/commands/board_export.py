@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
 
 from cluster.commands.api import Api, api_options
 from cluster.commands.display_names import profiles_option
+from cluster.commands.export_file import output_option, replacing
+from cluster.commands.score_cells import CLAMPED_NOTE
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 
 if TYPE_CHECKING:
@@ -19,13 +20,10 @@ if TYPE_CHECKING:
 
 @click.command("export", epilog="Example: tallyring board export xp --output xp.csv")
 @click.argument("board")
+@output_option
 @click.option(
-    "--output",
-    required=True,
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="File to create or replace, ending in .csv or .jsonl.",
+    "--window", default="all", show_default=True, help="Window ID, name or previous:NAME."
 )
-@click.option("--window", default="all", show_default=True, help="Window name or ID.")
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option("--generation", type=click.IntRange(0), help="With --final: board generation.")
 @click.option("--version", type=click.IntRange(0), help="With --final: version of the standings.")
@@ -40,31 +38,22 @@ def export_board(
     profiles: str | None,
     **query: int | None,
 ) -> None:
-    """Export a window of BOARD as CSV or JSON Lines.
+    """Export a window of BOARD as CSV or JSON Lines, with its groups and bands.
 
     A window that receives writes is read page by page, not as a snapshot. Exits with 1 if members
     are known to be missing from the file.
     """
-    import sqlite3
-
     from cluster.commands.final_export import ExportError
     from cluster.commands.transfer.exporting import export_final, export_live
 
-    if output.suffix.lower() not in (".csv", ".jsonl", ".ndjson"):
-        raise click.UsageError("--output must end in .csv or .jsonl")
     if not final and any(value is not None for value in query.values()):
         raise click.UsageError("--generation and --version require --final")
     try:
-        with TemporaryDirectory(dir=output.parent) as folder, progress_bar() as progress:
-            draft = Path(folder, output.name)
+        with replacing(output) as draft, progress_bar() as progress:
             if final:
                 summary = export_final(api, board, window, draft, query, profiles)
             else:
                 summary = export_live(api, board, window, draft, progress, profiles)
-            draft.replace(output)
-    except (OSError, sqlite3.Error) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise CommandError(f"cannot write {output}: {reason}") from None
     except ExportError as error:
         raise CommandError(f"the downloaded standings are invalid: {safe(str(error))}") from None
     if summary.missing:
@@ -79,6 +68,8 @@ def _report(summary: Exported, output: Path) -> str:
     lines = [f"{summary.board} {summary.window}: {plural(summary.rows, 'row')} written to {output}"]
     if summary.erased:
         lines.append(f"{plural(summary.erased, 'erased member')} omitted")
+    if summary.clamped:
+        lines.append(f"{plural(summary.clamped, 'score')} {CLAMPED_NOTE}")
     if summary.moved:
         lines.append("ranks changed during the export; each row shows its values when it was read")
     return "\n".join(lines)

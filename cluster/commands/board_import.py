@@ -41,7 +41,8 @@ from cluster.commands.terminal import dry_run_option
 @click.option(
     "--group-column",
     multiple=True,
-    help="Column of a grouping's values, as NAME or NAME=HEADER; can be repeated.",
+    help="Column of a grouping's values, as NAME or NAME=HEADER; can be repeated."
+    " Default: groups.NAME, if present.",
 )
 @click.option("--no-data", is_flag=True, help="Ignore the data column.")
 @click.option(

@@ -97,15 +97,7 @@ def _file_source(
     stack: ExitStack, path: Path, options: _FileOptions, validator: Validator
 ) -> FileSource:
     fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
-    for mapping in options.group_column:
-        grouping, _, header = mapping.partition("=")
-        try:
-            find_grouping(validator.definition.groups, grouping, "--group-column")
-        except Malformed as error:
-            raise CommandError(error.detail, error.hint) from None
-        fields[f"groups.{grouping}"] = Field(
-            (header or grouping,), option="--group-column NAME=HEADER"
-        )
+    fields |= _group_fields(options.group_column, validator.definition)
     conventions = Conventions(
         options.decimal_mark, options.date_order, zone, options.spaces, options.durations
     )
@@ -156,6 +148,22 @@ def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
     if not options.no_data:
         header, is_named = options.data_column or "data", bool(options.data_column)
         fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=not is_named)
+    return fields
+
+
+def _group_fields(mappings: Sequence[str], definition: Definition) -> dict[str, Field]:
+    """`groups.NAME` is the header of an export, in which NULL can only be a group's value."""
+    names = [f"groups.{grouping.name}" for grouping in definition.groups or ()]
+    fields = {name: Field((name,), required=False) for name in names}
+    for mapping in mappings:
+        grouping, _, header = mapping.partition("=")
+        try:
+            find_grouping(definition.groups, grouping, "--group-column")
+        except Malformed as error:
+            raise CommandError(error.detail, error.hint) from None
+        nulls = () if header in names else NULLS
+        option = f"--group-column {grouping}=HEADER"
+        fields[f"groups.{grouping}"] = Field((header or grouping,), option=option, nulls=nulls)
     return fields
 
 

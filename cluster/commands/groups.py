@@ -1,13 +1,19 @@
-"""`tallyring groups` lists a grouping's groups; other commands share the `--group` options."""
+"""`tallyring groups` lists a grouping's groups; other commands share its options."""
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 import click
 
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.terminal import Table, safe, say
+
+window_option = click.option(
+    "--window",
+    help="Window ID, name (the current one) or previous:NAME. Default: the board's first window.",
+)
 
 
 def _named_groups(
@@ -42,9 +48,7 @@ def parse_grouping(text: str) -> dict[str, Any]:
 @click.command(epilog="Example: tallyring groups trophies country")
 @click.argument("board")
 @click.argument("grouping")
-@click.option(
-    "--window", help="Window ID, name or previous:NAME. Default: the board's first window."
-)
+@window_option
 @click.option("--after", help="Start the page after this value.")
 @click.option(
     "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
@@ -61,4 +65,4 @@ def groups(
         table.add_row(safe(each["group"]), f"{each['size']:,}")
     api.show(answer, lambda: table)
     if answer["next"] is not None and not api.as_json:
-        say(f"more follow: --after {safe(repr(answer['next']))}", err=True)
+        say(f"more follow: --after {safe(shlex.quote(answer['next']))}", err=True)

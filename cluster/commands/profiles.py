@@ -10,7 +10,9 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.terminal import CommandError, dry_run_option, plural, safe
+from cluster.commands.export_file import output_option
+from cluster.commands.score_cells import parse_data
+from cluster.commands.terminal import dry_run_option, plural, safe
 
 _AT = click.option("--at", help="Time of the change (RFC 3339); the later one wins. Default: now.")
 
@@ -28,12 +30,7 @@ def profile() -> None:
 @api_options
 def set_profile(api: Api, member: str, name: str, data: str | None, at: str | None) -> None:
     """Replace MEMBER's profile."""
-    try:
-        parsed = None if data is None else json.loads(data)
-    except ValueError as error:
-        hint = "strings need JSON quotes: --data '\"text\"'"
-        raise CommandError(f"--data: not JSON: {error}", hint) from None
-    answer = api.send("PUT", _path(member), {"name": name, "data": parsed, "at": at})
+    answer = api.send("PUT", _path(member), {"name": name, "data": parse_data(data), "at": at})
     api.show(answer, lambda: _receipt(answer, safe(name)))
 
 
@@ -107,12 +104,7 @@ def import_profiles(api: Api, source: str, at: str | None, dry_run: bool, **opti
 
 
 @profile.command("export", epilog="Example: tallyring profile export --output names.csv")
-@click.option(
-    "--output",
-    required=True,
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="File to create or replace, ending in .csv or .jsonl.",
-)
+@output_option
 @api_options
 def export_profiles(api: Api, output: Path) -> None:
     """Export all profiles as CSV or JSON Lines."""

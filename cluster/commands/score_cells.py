@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -10,6 +11,8 @@ import click
 from agent.score_text import SCORE_HINT, from_text, to_text
 from cluster.commands.terminal import CommandError, safe
 
+CLAMPED_NOTE = "clamped to the limit of Redis; the true score may lie beyond it"
+
 
 def number(text: str) -> Any:
     """A click type for scores: a number, or comma-separated COLUMN=NUMBER pairs."""
@@ -17,6 +20,15 @@ def number(text: str) -> Any:
         return from_text(text)
     except ValueError as error:
         raise click.BadParameter(f"{error}; {SCORE_HINT}") from None
+
+
+def parse_data(text: str | None) -> Any:
+    """Parse the option `--data`."""
+    try:
+        return None if text is None else json.loads(text)
+    except ValueError as error:
+        hint = "strings need JSON quotes: --data '\"text\"'"
+        raise CommandError(f"--data: not JSON: {error}", hint) from None
 
 
 def score_headers(entries: Sequence[Mapping[str, Any]]) -> list[str]:

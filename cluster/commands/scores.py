@@ -11,8 +11,14 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.display_names import display_name, profiles_option
-from cluster.commands.groups import entry_groups_option
-from cluster.commands.score_cells import number, score_cells, score_headers
+from cluster.commands.groups import entry_groups_option, window_option
+from cluster.commands.score_cells import (
+    CLAMPED_NOTE,
+    number,
+    parse_data,
+    score_cells,
+    score_headers,
+)
 from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, say
 
 # So that "-2" is a number and not an option.
@@ -68,12 +74,7 @@ def score(
 
     On a board with columns, VALUE names all of them: level=7,time=61.25.
     """
-    try:
-        parsed = None if data is None else json.loads(data)
-    except ValueError as error:
-        raise CommandError(
-            f"--data: not JSON: {error}", "strings need JSON quotes: --data '\"text\"'"
-        ) from None
+    parsed = parse_data(data)
     _write(
         api,
         board,
@@ -99,15 +100,9 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     api.show(answer, lambda: f"{safe(one['member'])}: {shown or 'no score'}{rank}{late}{before}")
 
 
-WINDOW = click.option(
-    "--window",
-    help="Window ID, name (the current one) or previous:NAME. Default: the board's first window.",
-)
-
-
 @click.command(epilog="Example: tallyring top trophies --window day --live")
 @click.argument("board")
-@WINDOW
+@window_option
 @click.option(
     "--limit", default=10, show_default=True, type=click.IntRange(1, 1000), help="Page size."
 )
@@ -173,7 +168,7 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
 @click.argument("board")
 @click.argument("member", required=False)
 @click.option("--score", "value", type=number, help="Rank this score instead of a member.")
-@WINDOW
+@window_option
 @click.option(
     "--neighbors",
     default=2,
@@ -232,12 +227,15 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
 @click.command(epilog="Example: tallyring among trophies ann bob zoe")
 @click.argument("board")
 @click.argument("members", nargs=-1, required=True)
-@WINDOW
+@window_option
+@profiles_option
 @api_options
-def among(api: Api, board: str, members: tuple[str, ...], window: str | None) -> None:
+def among(
+    api: Api, board: str, members: tuple[str, ...], window: str | None, profiles: str | None
+) -> None:
     """Rank MEMBERS of BOARD relative to each other, as in a friends list."""
     path = f"/v1/boards/{segment(board)}/among"
-    answer = api.send("POST", path, {"members": members}, {"window": window})
+    answer = api.send("POST", path, {"members": members}, {"window": window, "profiles": profiles})
     title = f"{_of_window(board, answer)}: {plural(answer['total'], 'member')}"
     if answer["missing"]:
         title += f"; not ranked: {', '.join(map(safe, answer['missing']))}"
@@ -271,13 +269,17 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     with_data = any(line["data"] is not None for line in lines)
     rounds = any("rounded" in line for line in lines)
     with_bands = any("band" in line for line in lines)
-    more = [*["band"] * with_bands, *[">rounded"] * rounds, "reached", *["data"] * with_data]
+    clamps = any("clamped" in line for line in lines)
+    more = [*[""] * clamps, *["band"] * with_bands, *[">rounded"] * rounds, "reached"]
+    more += ["data"] * with_data
+    title += f"; marked scores are {CLAMPED_NOTE}" * clamps
     named = any("profile" in line for line in lines)
     made = Table(">rank", "member", *["name"] * named, *score_headers(lines), *more, title=title)
     for line in lines:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
         data = data or [""] * with_data
-        cells = [safe(line.get("band") or "")] * with_bands
+        cells = ["clamped" if "clamped" in line else ""] * clamps
+        cells += [safe(line.get("band") or "")] * with_bands
         cells += [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
         made.add_row(
             str(line["rank"]),

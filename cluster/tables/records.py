@@ -159,6 +159,10 @@ class Records:
         for number, document in documents:
             if not isinstance(document, dict):
                 raise self._error(number, "not a JSON object; expected one object per row")
+            if isinstance(document.get("groups"), dict):  # the API's form of groups
+                document |= {
+                    f"groups.{name}": each for name, each in document.pop("groups").items()
+                }
             if isinstance(document.get("score"), dict):  # the API's form of columns
                 document.update(document.pop("score"))
             if names != list(document):
@@ -270,7 +274,10 @@ def _matches(field: Field, header: Sequence[str]) -> list[int]:
 
 
 def _normalized(header: str) -> str:
-    return re.sub(r"[\s_-]+", "_", header.lstrip("\ufeff").strip()).casefold()
+    header = header.lstrip("\ufeff").strip().casefold()
+    if header.startswith("groups."):  # a-b and a_b are different groupings
+        return header
+    return re.sub(r"[\s_-]+", "_", header)
 
 
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

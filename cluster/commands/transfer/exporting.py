@@ -17,6 +17,12 @@ from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.display_names import display_name
 from cluster.commands.final_export import verify
+from cluster.commands.transfer.group_columns import (
+    GroupColumns,
+    final_columns,
+    live_columns,
+    with_groups,
+)
 from cluster.commands.transfer.profile_export import with_profiles
 from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.commands.transfer.spool import temporary_database
@@ -28,7 +34,10 @@ _FIELDS = ("rank", "member", "score", "reached_at")
 
 @dataclass(slots=True)
 class Exported:
-    """The outcome. `moved`: ranks shifted between pages. `missing`: members that were not read."""
+    """The outcome. `moved`: ranks shifted between pages. `missing`: members that were not read.
+
+    `clamped` counts the rows whose true score may lie beyond the exported one.
+    """
 
     board: str
     window: str
@@ -36,6 +45,7 @@ class Exported:
     erased: int = 0
     moved: bool = False
     missing: int = 0
+    clamped: int = 0
 
 
 def export_live(
@@ -65,10 +75,22 @@ def export_live(
             summary.missing = max(0, total - summary.rows)
             if not summary.missing:
                 break
-        rows = database.execute("SELECT entry FROM entries ORDER BY rank, rowid")
+
+        def stored() -> Iterator[dict[str, Any]]:
+            texts = database.execute("SELECT entry FROM entries ORDER BY rank, rowid")
+            for number, (text,) in enumerate(texts):
+                if number % PAGE_MEMBERS_MAX == 0:
+                    progress("Writing", number, summary.rows)
+                entry = json.loads(text)
+                summary.clamped += "clamped" in entry
+                yield entry
+
+        rows, grouped = stored(), live_columns(definition)
+        if grouped.groups:
+            rows = with_groups(api, board, summary.window, grouped.groups, rows)
         columns = [column["name"] for column in definition.get("columns") or ()]
         extra = ["name"] * bool(profiles) + ["data"] * has_data
-        _write(output, (json.loads(entry) for (entry,) in rows), columns, extra)
+        _write(output, rows, columns, extra, grouped)
     return summary
 
 
@@ -88,8 +110,12 @@ def export_final(
     header = verify(signed).header
     summary = Exported(board, header.window)
 
-    def entries(lines: Iterable[bytes]) -> Iterator[dict[str, Any]]:
-        for row in map(json.loads, islice(lines, 1, header.members + 1)):
+    def signed_rows() -> Iterator[dict[str, Any]]:
+        with signed.open("rb") as lines:
+            yield from map(json.loads, islice(lines, 1, header.members + 1))
+
+    def entries() -> Iterator[dict[str, Any]]:
+        for row in signed_rows():
             if row["member"] is None:
                 summary.erased += 1
                 continue
@@ -97,10 +123,12 @@ def export_final(
             reached_at = None if row["reached_ms"] is None else rfc3339(row["reached_ms"])
             yield row | {"score": row.get("value", row["score"]), "reached_at": reached_at}
 
-    with signed.open("rb") as lines:
-        columns = header.score_format.names if header.score_format else ()
-        rows = with_profiles(api, entries(lines)) if profiles else entries(lines)
-        _write(output, rows, columns, ["name"] * bool(profiles))
+    grouped = GroupColumns()
+    if header.rewards:
+        grouped = final_columns(api, board, header.generation, header.rewards, signed_rows())
+    columns = header.score_format.names if header.score_format else ()
+    rows = with_profiles(api, entries()) if profiles else entries()
+    _write(output, rows, columns, ["name"] * bool(profiles), grouped)
     return summary
 
 
@@ -115,20 +143,27 @@ def _pages(api: Api, board: str, window: str, profiles: str | None) -> Iterator[
 
 
 def _write(
-    output: Path, entries: Iterable[dict[str, Any]], columns: Sequence[str], extra: Sequence[str]
+    output: Path,
+    entries: Iterable[dict[str, Any]],
+    columns: Sequence[str],
+    extra: Sequence[str],
+    grouped: GroupColumns,
 ) -> None:
     """`extra`: the optional fields, `name` and `data`."""
     entries = (entry | {"name": display_name(entry) or None} for entry in entries)
     if output.suffix.lower() != ".csv":
         with output.open("w", encoding="utf-8") as file:
             for entry in entries:
-                record = {name: entry[name] for name in (*_FIELDS, *extra)}
+                record = {name: entry[name] for name in (*_FIELDS, *extra)} | grouped.fields(entry)
                 file.write(json.dumps(record, ensure_ascii=False) + "\n")
         return
     with output.open("w", encoding="utf-8-sig", newline="") as file:  # Excel needs the BOM
-        file.write(csv_line(["rank", "member", *(columns or ["score"]), "reached_at", *extra]))
+        # A score column may be called `name` or `band` too, and the import must find it.
+        added = [f"{name}.1" if name in columns else name for name in (*extra, *grouped.cells({}))]
+        file.write(csv_line(["rank", "member", *(columns or ["score"]), "reached_at", *added]))
         for entry in entries:
             scores = [entry["score"][name] for name in columns] or [entry["score"]]
             cells = [str(entry["rank"]), escape(entry["member"]), *map(to_text, scores)]
             data = [escape(entry[n] or "") if n == "name" else json_cell(entry[n]) for n in extra]
-            file.write(csv_line([*cells, entry["reached_at"] or "", *data]))
+            groups = map(escape, grouped.cells(entry).values())
+            file.write(csv_line([*cells, entry["reached_at"] or "", *data, *groups]))

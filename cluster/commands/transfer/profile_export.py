@@ -7,14 +7,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
-
-import click
 
 from agent.limits import PAGE_MEMBERS_MAX
 from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError
+from cluster.commands.export_file import replacing
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.text import csv_line, escape, json_cell
@@ -22,20 +19,13 @@ from cluster.tables.text import csv_line, escape, json_cell
 
 def run_export(api: Api, output: Path) -> int:
     """Replace `output` once all profiles are read; returns their number."""
-    if output.suffix.lower() not in (".csv", ".jsonl", ".ndjson"):
-        raise click.UsageError("--output must end in .csv or .jsonl")
     is_csv, rows = output.suffix.lower() == ".csv", 0
-    try:
-        with TemporaryDirectory(dir=output.parent) as folder:
-            draft = Path(folder, output.name)
-            with draft.open("w", encoding="utf-8-sig" if is_csv else "utf-8", newline="") as file:
-                file.write(csv_line(["member", "name", "data"]) if is_csv else "")
-                for row in _profiles(api):
-                    rows += 1
-                    file.write(_csv(row) if is_csv else json.dumps(row, ensure_ascii=False) + "\n")
-            draft.replace(output)
-    except OSError as error:
-        raise CommandError(f"cannot write {output}: {error.strerror or error}") from None
+    encoding = "utf-8-sig" if is_csv else "utf-8"
+    with replacing(output) as draft, draft.open("w", encoding=encoding, newline="") as file:
+        file.write(csv_line(["member", "name", "data"]) if is_csv else "")
+        for row in _profiles(api):
+            rows += 1
+            file.write(_csv(row) if is_csv else json.dumps(row, ensure_ascii=False) + "\n")
     return rows
 
 

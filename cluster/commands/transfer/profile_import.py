@@ -20,7 +20,7 @@ from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MA
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 from cluster.commands.transfer.retries import with_retries
-from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client
+from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client, require_type
 from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.records import NULLS, Field, InputError, rereadable
 from cluster.tables.table import Conventions, Table
@@ -106,6 +106,8 @@ def _spool(spool: sqlite3.Connection, rows: Iterator[_Row | InputError], summary
     if invalid:
         heading = f"{plural(invalid, 'invalid row')}; nothing was imported"
         raise CommandError("\n  ".join([heading, *errors]))
+    if not valid:
+        raise CommandError("the source contains no rows; nothing was imported")
     (summary.rows,) = spool.execute("SELECT count(*) FROM profiles").fetchone()
     summary.duplicates = valid - summary.rows
 
@@ -142,11 +144,7 @@ def _hash_rows(url: str, options: SourceOptions) -> Iterator[_Row | InputError]:
     key = options.redis_key or ""
     source = f"Redis key {key!r}"
     with redis_client(url, source) as client:
-        kind = client.type(key)
-        if kind == b"none":
-            raise InputError(f"{source} does not exist; check the database number in the URL")
-        if kind != b"hash":
-            raise InputError(f"{source} is not a hash")
+        require_type(client, key, b"hash", "hash")
         for member, value in client.hscan_iter(key, count=SCAN_COUNT):
             where = f"{source}: field {member.decode(errors='replace')!r:.60}"
             try:

@@ -174,11 +174,7 @@ class RedisSource:
             yield from self._scan(client)
 
     def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
-        kind = client.type(self._key)
-        if kind == b"none":
-            raise InputError(f"{self.name} does not exist; check the database number in the URL")
-        if kind != b"zset":
-            raise InputError(f"{self.name} is not a sorted set")
+        require_type(client, self._key, b"zset", "sorted set")
         self._members = client.zcard(self._key)
         for name, score in client.zscan_iter(self._key, count=SCAN_COUNT):
             self._scanned += 1
@@ -221,6 +217,15 @@ def redis_client(url: str, name: str) -> Iterator[redis.Redis]:
             "invalid Redis URL; expected redis://[USER:PASSWORD@]HOST[:PORT][/DB],"
             " with special characters percent-encoded"
         ) from None
+
+
+def require_type(client: redis.Redis, key: str, kind: bytes, noun: str) -> None:
+    """Raise InputError unless the key exists and TYPE returns `kind`."""
+    actual = client.type(key)
+    if actual == b"none":
+        raise InputError(f"Redis key {key!r} does not exist; check the database number in the URL")
+    if actual != kind:
+        raise InputError(f"Redis key {key!r} is not a {noun}")
 
 
 def _describe(error: Refused) -> str:

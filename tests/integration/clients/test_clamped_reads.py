@@ -13,6 +13,7 @@ from agent.boards.score_encoding import ScoreEncoding
 from cluster.local_ring.ring import LocalRing
 from tests.integration.clients.test_ties_readers import go, javascript, python_here, says
 from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.command_rig import Cli
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -85,6 +86,21 @@ async def test_the_api_returns_the_true_score_or_marks_it(agent):
         await eventually(week, within_s=20, equals=[("high", WEEK_LIMIT, True)])
         rank = await game.rank("week", "high")
         assert (rank.score, rank.clamped, rank.exact) == (WEEK_LIMIT, True, False)
+
+
+async def test_the_cli_marks_clamped_scores(agent, tmp_path):
+    cli = Cli(agent)
+
+    async def is_clamped():
+        return [row.get("clamped") for row in (await cli.answers("top", "week"))["entries"]]
+
+    await eventually(is_clamped, equals=[True])
+    for command in (("top", "week"), ("rank", "week", "high"), ("among", "week", "high")):
+        row = (await cli.says(*command)).splitlines()[-1].split()
+        assert row[:4] == ["1", "high", str(WEEK_LIMIT), "clamped"]
+    assert "clamped" not in await cli.says("top", "gold")
+    export = ("board", "export", "week", "--window", "last:7d", "--output", tmp_path / "week.csv")
+    assert "1 score clamped" in await cli.says(*export)
 
 
 @pytest.mark.parametrize("language", [python_here, javascript, go])

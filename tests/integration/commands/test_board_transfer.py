@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from contextlib import AsyncExitStack
 from itertools import count
+from urllib.parse import quote
 
 import aiohttp
 import pytest
@@ -17,12 +18,12 @@ from redis.asyncio import Redis
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
-from cluster.commands.transfer import exporting, importing, retries
+from cluster.commands.transfer import exporting, group_columns, importing, retries
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.local_ring_rig import all_met
+from tests.integration.fixtures.local_ring_rig import all_met, members
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
 from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
@@ -394,9 +395,118 @@ async def test_export_finds_a_member_that_overtakes_the_cursor(regions, cli, fil
     assert [row["member"] for row in rows] == ["m0", "m4", "m3", "m2", "m1"]
 
 
+ENDS = [{"name": "=up", "top": 1}, {"name": "down", "bottom": 1}]
+GROUPED = {
+    "rule": "best",
+    "bands": [{"name": "@gold", "top": 2}],
+    "groups": [{"name": "a-b"}, {"name": "a_b"}, {"name": "league", "size": 50, "bands": ENDS}],
+}
+
+
+def read_csv(file):
+    with file.open(encoding="utf-8-sig", newline="") as text:
+        return [*csv.DictReader(text)]
+
+
+async def group_members(regions, board, grouping):
+    """The members by group, or by tier."""
+    await settled(regions.ring)
+    members = {}
+    for each in (await regions.send("a", "GET", path("boards", board, "groups", grouping)))[
+        "groups"
+    ]:
+        url = path("boards", board, "entries") + f"?group={quote(each['group'], safe='')}"
+        rows = (await regions.send("a", "GET", url))["entries"]
+        members.setdefault(each.get("tier", each["value"]), set()).update(r["member"] for r in rows)
+    return members
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl"])
+async def test_groups_round_trip(regions, cli, tmp_path, suffix, monkeypatch):
+    monkeypatch.setattr(group_columns, "TOP_MAX", 2)
+    monkeypatch.setattr(group_columns, "GROUPS_AT_ONCE", 5)
+    board, file, values = f"clans-{suffix}", tmp_path / f"out.{suffix}", [*NAMES, "NULL", "x/1-2"]
+    for name in (board, f"{board}-copy"):
+        await regions.define(name, **GROUPED)
+    named = {f"m{n}": {"a-b": values[n % len(values)], "league": f"={n % 2}/t"} for n in range(40)}
+    named |= {"loner": {}, "other": {"a_b": "only"}}
+    rows = [{"member": m, "score": n, "groups": named[m]} for n, m in enumerate(named)]
+    await regions.send("a", "POST", path("boards", board, "entries"), {"entries": rows})
+    original = await entries(regions, board)
+    await cli.says("board", "export", board, "--output", file)
+    assert not any(start in file.read_text() for start in (",=", ',"=', ",@", ',"@'))
+    await cli.says("board", "import", f"{board}-copy", file)
+    assert await entries(regions, f"{board}-copy") == original
+    for grouping in ("a-b", "a_b", "league"):
+        expected = {}
+        for member, groups in named.items():
+            if grouping in groups:
+                expected.setdefault(groups[grouping], set()).add(member)
+        assert await group_members(regions, f"{board}-copy", grouping) == expected
+
+
+async def test_null_in_a_named_group_column_is_no_group(regions, cli, file):
+    await regions.define("dump", rule="best", groups=[{"name": "country"}])
+    file.write_text("member,score,country\nann,1,NA\nbob,2,NULL\ncy,3,\\N\n")
+    await cli.says("board", "import", "dump", file, "--group-column", "country")
+    assert await group_members(regions, "dump", "country") == {"NA": {"ann"}}
+
+
+async def test_score_columns_named_like_added_columns_round_trip(regions, cli, file):
+    columns = [{"name": name, "min": 0, "max": 9} for name in ("band", "name", "groups")]
+    for board in ("clash", "clash-copy"):
+        await regions.define(board, columns=columns, **GROUPED)
+    await regions.write("a", "clash", member="ann", score={"band": 1, "name": 2, "groups": 3})
+    original = await entries(regions, "clash")
+    await cli.says("board", "export", "clash", "--output", file, "--profiles")
+    await cli.says("board", "import", "clash-copy", file)
+    assert await entries(regions, "clash-copy") == original
+
+
+async def test_export_finds_a_member_that_moves_between_groups(regions, cli, file, monkeypatch):
+    await regions.define("movers", rule="best", groups=[{"name": "clan"}])
+    for score, (member, clan) in enumerate((("ann", "a"), ("bob", "b"), ("cy", "b"))):
+        await regions.write("a", "movers", member=member, score=score, groups={"clan": clan})
+    await settled(regions.ring)
+    get = Api.get
+
+    def move(api, url, **query):
+        if url.endswith("/groups/clan") and query["cursor"] == "a":
+            entry = {"member": "cy", "score": 0, "groups": {"clan": "a"}}
+            query["after"] = api.send("POST", "/v1/boards/movers/entries", entry)["position"]
+        return get(api, url, **query)
+
+    monkeypatch.setattr(group_columns, "GROUPS_AT_ONCE", 1)
+    monkeypatch.setattr(Api, "get", move)
+    await cli.says("board", "export", "movers", "--output", file)
+    assert [row["groups.clan"] for row in read_csv(file)] == ["a", "b", "a"]
+
+
+async def test_failed_group_read_is_not_exported_as_no_group(regions, cli, file, monkeypatch):
+    await regions.define("shed", **GROUPED)
+    await regions.write("a", "shed", member="ann", score=1, groups={"a-b": "x"})
+    await settled(regions.ring)
+    send, failures = Api.send, [{"code": "busy", "detail": "overloaded"}]
+
+    def shed_once(api, *request):
+        response = send(api, *request)
+        if "reads" in response and failures:
+            response["reads"][0] = failures.pop()
+        return response
+
+    monkeypatch.setattr(Api, "send", shed_once)
+    await cli.says("board", "export", "shed", "--output", file)
+    assert (failures, read_csv(file)[0]["groups.a-b"]) == ([], "x")
+
+
 async def test_final_standings_export_and_never_change(regions, cli, file, tmp_path):
     windows = [{"name": "hour"}]
     await regions.define("hourly", rule="best", decimals=1, ties="first", windows=windows)
+    await regions.define("leagues", windows=windows, **GROUPED)
+    seated = members(0, 3)
+    for score, member in enumerate(seated):
+        groups = {"league": "bronze", "a-b": "DE"} | ({} if score else {"a_b": "x/1-2"})
+        await regions.write("a", "leagues", member=member, score=score, groups=groups)
     rows = "".join(f"m{n},{n // 4}.5,{at(hours=-n) if n % 3 else ''}\n" for n in range(12))
     file.write_text(f"member,score,at\n{rows}")
     window = (await cli.answers("board", "import", "hourly", file, "--window=hour"))["window"]
@@ -404,6 +514,16 @@ async def test_final_standings_export_and_never_change(regions, cli, file, tmp_p
     live, final, signed = (tmp_path / name for name in ("live.csv", "final.csv", "signed.jsonl"))
     export = ("board", "export", "hourly", "--window", window, "--output")
     await cli.says(*export, live)
+    assert live.read_bytes().startswith(b"\xef\xbb\xbfrank,member,score,reached_at\r\n")
+    grouped, export_groups = tmp_path / "grouped.csv", ("board", "export", "leagues", "--window")
+    await cli.says(*export_groups, window, "--output", grouped)
+    own = await cli.answers("rank", "leagues", seated[0], "--group", "league")
+    division = own["group"].removeprefix("league:")
+    assert [[*row.values()][4:] for row in read_csv(grouped)] == [
+        ["'@gold", "DE", "", "bronze", division, "'=up"],
+        ["'@gold", "DE", "", "bronze", division, ""],
+        ["", "DE", "x/1-2", "bronze", division, "down"],
+    ]
     assert "not_certified" in await cli.fails(*export, live, "--final")
     await regions.set_clock(at(hours=3))
 
@@ -418,6 +538,15 @@ async def test_final_standings_export_and_never_change(regions, cli, file, tmp_p
     assert summary["warnings"] == [importing.NOTHING_COUNTS]
     await cli.says(*export, final, "--final")
     assert final.read_bytes() == live.read_bytes()
+
+    async def certified_groups():
+        result = await cli.call(*export_groups, window, "--output", final, "--final")
+        return result.exit_code == 0 and read_csv(final)
+
+    await eventually(certified_groups, poll_s=0.2)
+    assert read_csv(final) == read_csv(grouped)
+    await cli.says("board", "retire", "leagues", "--yes")
+    assert [row["divisions.league"] for row in await certified_groups()] == [division] * 3
 
     header, *rows, trailer = map(json.loads, signed.read_text().splitlines())
     rows.sort(key=lambda row: row["shard"])

@@ -54,6 +54,12 @@ async def current(finals, board):
     return window["window"], window["next_reset"]
 
 
+async def import_target(cli, file, name):
+    file.write_text(f"member,score\n{BOB},0\n")
+    summary = await cli.answers("board", "import", "cup", file, "--window", name, "--dry-run")
+    return summary["window"]
+
+
 async def test_weekend_cup_repeats_across_a_clock_change(finals, tmp_path):
     cli = Cli(finals.ring["eu"])
     await finals.set_clock("2027-03-19T12:00:00Z")
@@ -82,6 +88,7 @@ async def test_weekend_cup_repeats_across_a_clock_change(finals, tmp_path):
         late = await game.add("cup", BOB, 1, at=datetime.fromisoformat("2027-03-21T22:59:59Z"))
     assert late.score == {FIRST: 1}
     await cli.says("board", "set-score", "cup", CY, "6", "--window", PREVIOUS, "--reason", "bug")
+    assert await import_target(cli, tmp_path / "in.csv", PREVIOUS) == FIRST
     first = {ANN: 7, CY: 6, DAN: 4, BOB: 1}
     for name in (CUP, PREVIOUS):
         await assert_selects(finals, "cup", name, FIRST, first)
@@ -117,7 +124,7 @@ async def test_weekend_cup_repeats_across_a_clock_change(finals, tmp_path):
         assert "impossible" not in str((await finals.send(region, "GET", "/v1/ring"))["alarms"])
 
 
-async def test_previous_week_works_on_every_read_route(finals):
+async def test_previous_week_works_on_every_read_route(finals, tmp_path):
     week, name = "week:2027-W18", "previous:week"
     await finals.set_clock("2027-05-05T12:00:00Z")
     windows = [{"name": "week", "keep": "2d"}]
@@ -146,6 +153,15 @@ async def test_previous_week_works_on_every_read_route(finals):
         stream = game.live("xp", window=name)
         assert (await anext(stream)).window == week
         await stream.aclose()
+    cli, file = Cli(finals.ring["eu"]), tmp_path / "week.csv"
+    for command in (
+        ("top", "xp"),
+        ("rank", "xp", CY),
+        ("among", "xp", CY),
+        ("board", "export", "xp", "--output", file),
+        ("board", "export", "xp", "--output", file, "--final"),
+    ):
+        assert (await cli.answers(*command, "--window", name))["window"] == week
     await finals.set_clock("2027-05-13T12:00:00Z")
     await assert_selects(finals, "xp", name, None, {})
     assert (await finals.final("eu", "xp", name))["window"] == week

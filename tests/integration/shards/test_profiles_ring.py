@@ -2,6 +2,7 @@
 
 import csv
 import json
+import shlex
 from contextlib import suppress
 from functools import partial
 
@@ -13,6 +14,7 @@ from tallyring import AsyncClient, MemberErased, Profile, Rebuilding
 from tallyring.redis import AsyncReader
 
 from agent.ranks.profiles import profile_keys
+from cluster.commands.api import Api
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -175,12 +177,15 @@ async def test_hostile_names_stay_text_through_import_terminal_and_export(
     source, output = tmp_path / "names.json", tmp_path / f"out.{suffix}"
     source.write_text(json.dumps([*rows, {"member": "bad", "name": "n" * 257}]))
     assert "name: 257 bytes" in await cli.fails("profile", "import", source)
+    for empty in ("", "[]"):
+        source.write_text(empty)
+        assert "contains no rows" in await cli.fails("profile", "import", source)
     source.write_text(json.dumps(rows))
     await cli.says("profile", "import", source, "--dry-run")
     assert "unknown_profile" in await cli.fails("profile", "show", players[0])
     assert (await cli.answers("profile", "import", source))["changed"] == 4
     await settled(regions.ring)
-    for command in (("top", suffix), ("rank", suffix, players[0])):
+    for command in (("top", suffix), ("rank", suffix, players[0]), ("among", suffix, *players)):
         text = await cli.says(*command, "--window", "all", "--profiles")
         assert "\\x1b[2Jgone" in text
     assert "\\x1b[2Jgone" in await cli.says("profile", "show", players[1])
@@ -192,6 +197,26 @@ async def test_hostile_names_stay_text_through_import_terminal_and_export(
         assert [row["name"] for row in read_csv(output)] == ["'=1+1", *HOSTILE[1:3], "' pad"]
     else:
         assert [json.loads(line)["name"] for line in output.read_text().splitlines()] == HOSTILE
+
+
+async def test_cli_streams_and_pages_groups(regions, monkeypatch):
+    cli, clans = Cli(regions.ring["a"]), {"g1": "it's $HOME", "g2": "z"}
+    await regions.board("clans", groups=[{"name": "clan"}])
+    await rename(regions, "a", {"g1": "First", "g2": "Second"})
+    for member, clan in clans.items():
+        await cli.says("add", "clans", member, 1, "--group", f"clan:{clan}")
+    await settled(regions.ring)
+    hint = (await cli.call("groups", "clans", "clan", "--limit", 1)).stderr
+    assert hint.split("--after ")[1].strip() == shlex.quote(clans["g1"])
+    show = Api.show
+
+    def show_once(*arguments):
+        show(*arguments)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Api, "show", show_once)
+    page = await cli.answers("top", "clans", "--live", "--group", "clan:z", "--profiles")
+    assert names_of(page["entries"]) == {"g2": "Second"}
 
 
 async def test_import_from_a_redis_hash_keeps_later_renames(regions):
