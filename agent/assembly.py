@@ -47,6 +47,7 @@ from agent.retention.collector import Collector
 from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
+from agent.service.finals.erasing import record_positions
 from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
@@ -159,6 +160,8 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
+    if shards.count > 1:
+        collector.eraser.record_positions = partial(record_positions, services)
     peers.region_alarms = lambda: list(region_alarms(services).values())
     listeners += [
         gossip.committed,

@@ -10,7 +10,8 @@ removed from a row without changing the hash, and anyone who has the rows can ch
 
 On a board with bands or groups, `sha256(Rewards.packed())` precedes the rows' digests, and a row
 with groups adds the map of its groups as a fifth element. The first chunk is then a map that also
-holds the `Rewards`; every other chunk is a list of rows.
+holds the `Rewards`; every other chunk is a list of rows. After a split, the rows' `origins` follow
+in a second zstd frame, which older versions ignore, and then its length and a marker.
 
 A salt follows from the name and a key that only the ring has, so that all agents make the same rows
 and a reader can not guess names from digests.
@@ -40,6 +41,7 @@ SUM_MODULUS = 2**256  # of the sum over the digests of live standings
 HASH_BYTES = 32
 _HEADER = b"tallyring final 1"
 _SHARDS_HEADER = b"tallyring final of shards 1"
+_ORIGINS_MARKER = b"origins1"
 _NUMBERS = struct.Struct(">qq")
 
 
@@ -50,6 +52,7 @@ class FinalRow(NamedTuple):
     member: its name; None once it was erased.
     proof: the salt of its name; the member's digest itself once it was erased.
     groups: its value in each grouping, sorted by name; None if it has none. An erasure keeps them.
+    origins: by former shard count, the row's number before each split. Not hashed.
     """
 
     rank: int
@@ -58,6 +61,7 @@ class FinalRow(NamedTuple):
     member: bytes | None
     proof: bytes
     groups: dict[str, str] | None = None
+    origins: dict[int, int] | None = None
 
     @property
     def member_digest(self) -> bytes:
@@ -86,8 +90,9 @@ class _FirstChunk(msgspec.Struct, Generic[RowT]):
 
 _decoded = msgspec.msgpack.Decoder(_Rows[FinalRow] | _FirstChunk[FinalRow])
 _undecoded = msgspec.msgpack.Decoder(_Rows[msgspec.Raw] | _FirstChunk[msgspec.Raw])
+_origins = msgspec.msgpack.Decoder(_Rows[dict[int, int] | None])
 decode_row: Callable[[msgspec.Raw], FinalRow] = msgspec.msgpack.Decoder(FinalRow).decode
-"""Decode one row of `split_chunk`, or raise ValueError."""
+"""Decode one row of `split_chunk`, without `origins`, or raise ValueError."""
 
 
 def standing_digest(
@@ -157,11 +162,16 @@ def hash_of_shards(hashes: Iterable[bytes | None]) -> bytes:
 
 def pack_chunk(rows: Iterable[FinalRow], rewards: Rewards | None = None) -> bytes:
     """The bytes under which rows are kept and sent. Only the first chunk takes `rewards`."""
-    # Older versions read only rows of five fields.
-    content: object = [row if row[-1] else row[:-1] for row in rows]
+    rows = list(rows)
+    content: object = [row[:6] if row.groups else row[:5] for row in rows]  # older versions read 5
     if rewards is not None:
         content = {"rewards": msgspec.to_builtins(rewards), "rows": content}
-    return zstandard.ZstdCompressor(level=3, write_checksum=True).compress(msgpack.packb(content))
+    compress = zstandard.ZstdCompressor(level=3, write_checksum=True).compress
+    data = compress(msgpack.packb(content))
+    if any(row.origins for row in rows):
+        origins = compress(msgpack.packb([row.origins for row in rows]))
+        data += origins + len(origins).to_bytes(4) + _ORIGINS_MARKER
+    return data
 
 
 def unpack_chunk(data: bytes) -> list[FinalRow]:
@@ -170,7 +180,20 @@ def unpack_chunk(data: bytes) -> list[FinalRow]:
     Raises:
         ValueError: it is no chunk of rows.
     """
-    return _unpack(data, _decoded)[1]
+    rows = _unpack(data, _decoded)[1]
+    if origins := origins_in(data):
+        return [row._replace(origins=each) for row, each in zip(rows, origins, strict=True)]
+    return rows
+
+
+def origins_in(data: bytes) -> list[dict[int, int] | None]:
+    """The `origins` of each row in a chunk; empty if it has none. ValueError if corrupt."""
+    if not data.endswith(_ORIGINS_MARKER):
+        return []
+    end = len(data) - len(_ORIGINS_MARKER) - 4
+    origins: list[dict[int, int] | None]
+    origins = _decode(data[end - int.from_bytes(data[end : end + 4]) : end], _origins)
+    return origins
 
 
 def split_chunk(data: bytes) -> tuple[Rewards | None, list[msgspec.Raw]]:
@@ -183,12 +206,16 @@ def split_chunk(data: bytes) -> tuple[Rewards | None, list[msgspec.Raw]]:
 
 
 def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[Rewards | None, list[Any]]:
+    content = _decode(data, decoder)
+    return (None, content) if isinstance(content, list) else (content.rewards, content.rows)
+
+
+def _decode(frame: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> Any:
     try:
-        packed = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
-        content = decoder.decode(packed)
+        packed = zstandard.ZstdDecompressor().decompress(frame, max_output_size=CHUNK_BYTES_MAX)
+        return decoder.decode(packed)
     except (zstandard.ZstdError, ValueError) as error:
         raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
-    return (None, content) if isinstance(content, list) else (content.rewards, content.rows)
 
 
 def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
@@ -197,6 +224,6 @@ def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
     Raises:
         ValueError: it is no chunk of rows.
     """
-    rewards, rows = _unpack(data, _decoded)
+    rows = unpack_chunk(data)
     kept = [row.erased() if row.member is not None and erased(row.member) else row for row in rows]
-    return None if kept == rows else pack_chunk(kept, rewards)
+    return None if kept == rows else pack_chunk(kept, split_chunk(data)[0])

@@ -116,6 +116,9 @@ ERASED_SPACE = own_space("~erased")
 PROFILES_SPACE = own_space("~profiles")
 """Profiles; a member is a board's member. Unlike the others, it is divided among the shards."""
 
+TIES_SPACE = own_space("~ties")
+"""Positions of erased rows in final standings; a member is a row's member digest."""
+
 
 def is_own(space: bytes) -> bool:
     """Whether a space is one of the agents' own collections, not a board's."""

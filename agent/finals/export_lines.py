@@ -75,6 +75,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `shard` and `shard_rank` are there on a ring with shards: the digest is that of this rank.
     `score` is the stored integer. With decimals or columns, `value` is the score that it encodes.
     The digest covers the `group` of each of `groups`; a verifier recomputes their ranks and `band`.
+    `rank_uncertain` is as in a page of the standings, and is not signed.
     """
 
     row: int
@@ -90,6 +91,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: Score | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
     groups: dict[str, GroupPlace] | UnsetType = UNSET
+    rank_uncertain: bool | UnsetType = UNSET
 
 
 class EndLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

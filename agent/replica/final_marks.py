@@ -18,9 +18,9 @@ from agent.boards.finals import (
     versioned_key,
     vote_in,
 )
-from agent.boards.rules.base import ScoringRule, Standing
+from agent.boards.rules.base import ReadSet, ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
-from agent.crdt.cell import Row
+from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.errors import Conflict
 from agent.replica.operation import Operation, StoreOperation
@@ -138,6 +138,24 @@ class OverrideFinal(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class RecordTiePositions(Operation):
+    """Write cells of agent/boards/tie_positions.py."""
+
+    cells: tuple[tuple[Key, Value], ...]
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The cells, which a peer may have written first."""
+        return ReadSet({key for key, _ in self.cells})
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Write those that are missing, or replace a guess."""
+        new = [(key, value) for key, value in self.cells if value > (batch.value(key) or ())]
+        for key, value in new:
+            batch.write(key, value)
+        return bool(new)
+
+
+@dataclass(frozen=True, slots=True)
 class MakeHashKey(Operation):
     """Make the ring's key for hashing names, of 16 random bytes, if it has none yet."""
 
@@ -156,7 +174,8 @@ class StoreFinalChunks(StoreOperation):
     """Store chunks of a final's rows: see agent/store/finals.py.
 
     chunks: (number from 0, bytes) each; one that is there already is replaced.
-    erased: the erasures whose names the chunks hold no more.
+    erased: the erasures whose names the chunks hold no more. None in a purge, which leaves later
+        erasures to the next one.
     members: how many rows there are in all, with the last chunks: then the final is complete.
     late: whether the live standings may differ from it already.
     lsn: of the state that a copy of this agent's own standings was made of: they may differ where
@@ -166,18 +185,23 @@ class StoreFinalChunks(StoreOperation):
     space: bytes
     hash: bytes
     chunks: tuple[tuple[int, bytes], ...]
-    erased: Erasures
+    erased: Erasures | None
     members: int | None = None
     late: bool = False
     lsn: int | None = None
     bans: Bans | None = None
 
     def compared_with(self, state: State) -> StoreFinalChunks:
-        """The operation as of now: with `late`, and without names that were erased meanwhile."""
-        late = self.late or (self.lsn is not None and changed_since(state, self.space, self.lsn))
-        late = late or (self.bans is not None and self.bans is not state.bans)
+        """The operation as of now: with `late`, and without names that were erased meanwhile.
+
+        The copy of an unchanged window keeps them for the purge, which records their positions in
+        ties. That has yet to delete their cells, and reads the chunks afterwards.
+        """
+        is_changed = self.lsn is not None and changed_since(state, self.space, self.lsn)
+        late = self.late or is_changed or (self.bans is not None and self.bans is not state.bans)
+        is_unchanged = self.lsn is not None and not is_changed and _closed(state, self.space)
         chunks = self.chunks
-        if self.erased is not state.erased:
+        if self.erased is not None and self.erased is not state.erased and not is_unchanged:
             closed = state.erased.closed
             chunks = tuple((at, without_names(chunk, closed) or chunk) for at, chunk in chunks)
         return replace(self, chunks=chunks, late=late)

@@ -124,7 +124,7 @@ class Collector:
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
-        self._eraser = Eraser(queue, readers, shown, self._drop, self._damaged, self.cutoff)
+        self.eraser = Eraser(queue, readers, shown, self._drop, self._damaged, self.cutoff)
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
 
@@ -142,14 +142,14 @@ class Collector:
         return CollectorStatus(
             len(self._collecting),
             self._look.held,
-            self._eraser.purging(),
-            self._eraser.unconfirmed,
-            self._loop.error or self._eraser.vacuum_error,
+            self.eraser.purging(),
+            self.eraser.unconfirmed,
+            self._loop.error or self.eraser.vacuum_error,
         )
 
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
-        return self._changed or bool(self._collecting) or self._eraser.unpurged() > 0
+        return self._changed or bool(self._collecting) or self.eraser.unpurged() > 0
 
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""
@@ -161,7 +161,7 @@ class Collector:
         try:
             more = await self.turn()
         except TallyringError:  # the writer is busy, or the file can't be read now
-            self._eraser.abandon_pass()
+            self.eraser.abandon_pass()
             raise
         return self._rest_s if more else self._next_look_at() - asyncio.get_running_loop().time()
 
@@ -180,12 +180,12 @@ class Collector:
             self._changed = False
             self._look_at = now + self._interval_s
             await self._set_marks(state)
-            await self._eraser.advance()
+            await self.eraser.advance()
         collected = await self._collect()
-        purge_rest_s = await self._eraser.purge()
+        purge_rest_s = await self.eraser.purge()
         self._rest_s = max(self._rest_s, purge_rest_s or 0.0)
-        self.counts.confirmed = self._eraser.confirmed
-        self.counts.forgotten = self._eraser.forgotten
+        self.counts.confirmed = self.eraser.confirmed
+        self.counts.forgotten = self.eraser.forgotten
         return collected or purge_rest_s is not None
 
     # --- marks, bans ------------------------------------------------------------------------

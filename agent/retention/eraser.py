@@ -20,12 +20,14 @@ from pathlib import Path
 import structlog
 
 from agent.boards.erasures import CONFIRMED, KEY_MEMBER, PURGED, Erasures, confirmation_cell
+from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
-from agent.errors import StoreError
+from agent.errors import StoreError, Unavailable, words_of
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
+from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
@@ -55,6 +57,9 @@ class Eraser:
         shown: whether the region's Redis includes this agent's log up to an lsn.
         drop: deletes cells, except those in `damaged`.
         cutoff: postpones the purge of new erasures while final standings need that.
+
+    Attributes:
+        record_positions: set on a ring with shards (agent/service/finals/erasing.py).
     """
 
     def __init__(
@@ -80,6 +85,8 @@ class Eraser:
         self._vacuum_at = 0.0
         self._vacuum_due_at: float | None = None
         self._copies: list[Path] = []
+        self._waiting: set[bytes] = set()  # windows that were logged as keeping a name
+        self.record_positions: Callable[[StoreFinalChunks], Awaitable[bool]] | None = None
         self.vacuum_error = ""
         self.confirmed = self.forgotten = 0
 
@@ -128,16 +135,35 @@ class Eraser:
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
         for chunk in left.chunks:
-            await self._queue.submit(chunk)
+            try:
+                purge.is_whole &= await self._rewrite(chunk)
+            except (Unavailable, TimeoutError) as error:  # the other chunks would fail too
+                self._log_wait(chunk.space, words_of(error))
+                self.abandon_pass()
+                return None
         purge.is_whole = purge.is_whole and self._damaged.isdisjoint(left.cells)
         if purge.done:
             self._pass = None
-            if not purge.is_whole:  # a later one finds the damaged cell again, when it is repaired
+            if not purge.is_whole:  # a later one finds the rest again
                 return None
             if state is not None:
                 self._end_pass(state, has_changes=True)
                 await self.advance()
         return left.looked / SCAN_CELLS_PER_S
+
+    async def _rewrite(self, chunk: StoreFinalChunks) -> bool:
+        """Remove names from final standings; False if their ranks still depend on them."""
+        if self.record_positions is not None and not await self.record_positions(chunk):
+            self._log_wait(chunk.space, "not certified in every shard")
+            return False
+        await self._queue.submit(chunk)
+        self._waiting.discard(chunk.space)
+        return True
+
+    def _log_wait(self, space: bytes, reason: str) -> None:
+        if space not in self._waiting:
+            self._waiting.add(space)
+            logger.warning("erasure_waits_for_final", **window_fields(space), reason=reason)
 
     async def _plan_before_cutoff(self, erased: Erasures) -> float | None:
         """Purge exactly these erasures, as the peers do. A later pass confirms them."""

@@ -63,7 +63,7 @@ class Purge:
         self._scanned = False
         self._chunk = 0  # of a final, read last
         self.done = False
-        self.is_whole = True  # until a cell is damaged, and stays
+        self.is_whole = True  # until a damaged cell or a name in a chunk has to stay
 
     def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""
@@ -142,7 +142,7 @@ class Purge:
             except ValueError:  # unreadable: a request for this final fails too
                 continue
             if kept is not None:
-                chunks.append(StoreFinalChunks(space, hash_, ((number, kept),), self._erased))
+                chunks.append(StoreFinalChunks(space, hash_, ((number, kept),), None))
         return PurgeStep([], CHUNK_ROWS * len(page), tuple(chunks))
 
     def _forbids(self, row: Row) -> bool:

@@ -125,7 +125,7 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
 
     connection.create_function("is_mine", 1, is_mine, deterministic=True)
     connection.execute("BEGIN IMMEDIATE")
-    _part_finals(connection, is_mine, keeps_erased=2 * shard < shards)
+    _part_finals(connection, shard, shards)
     sketch, top = SKETCH_MEMBER, bytes([Kind.TOP])
     connection.execute(
         f"DELETE FROM cells WHERE {_OF_BOARDS} AND CASE WHEN member <> ? THEN NOT is_mine(member)"  # noqa: S608 -- constants
@@ -146,14 +146,19 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
     return sums.cells
 
 
-def _part_finals(
-    connection: sqlite3.Connection, is_mine: Callable[[bytes], bool], *, keeps_erased: bool
-) -> None:
+def _part_finals(connection: sqlite3.Connection, shard: int, shards: int) -> None:
     """Leave the finals with the members of this shard, and their certificates with new hashes."""
+    erased = view_of(connection).state.erased
+
+    def is_mine(row: FinalRow) -> bool:
+        if row.member is None or erased.closed(row.member):  # a peer may lack the name
+            return 2 * shard < shards
+        return shard_of(row.member, shards) == shard
+
     parted: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
     finals = connection.execute("SELECT space, hash, late FROM finals").fetchall()
     for space, old, late in finals:
-        rows = _rows_left(connection, space, old, is_mine, keeps_erased=keeps_erased)
+        rows = _rows_left(connection, space, old, is_mine, shards // 2)
         first = connection.execute(
             "SELECT body FROM final_chunks WHERE (space, hash, number) = (?, ?, 0)", (space, old)
         ).fetchone()
@@ -183,22 +188,25 @@ def _rows_left(
     connection: sqlite3.Connection,
     space: bytes,
     hash_: bytes,
-    is_mine: Callable[[bytes], bool],
-    *,
-    keeps_erased: bool,
+    is_mine: Callable[[FinalRow], bool],
+    former_shards: int,
 ) -> Iterator[FinalRow]:
-    """The rows of this shard, with their ranks among themselves; equal ranks stay equal."""
+    """The rows of this shard, with their ranks among themselves; equal ranks stay equal.
+
+    Args:
+        former_shards: the shard count under which each row keeps its former number.
+    """
     chunks = connection.execute(
         "SELECT body FROM final_chunks WHERE space = ? AND hash = ? ORDER BY number", (space, hash_)
     ).fetchall()
     number, rank, before = 0, 0, None
-    for (chunk,) in chunks:
-        for row in unpack_chunk(chunk):
-            if keeps_erased if row.member is None else is_mine(row.member):
-                number += 1
-                rank = rank if row.rank == before else number
-                before = row.rank
-                yield row._replace(rank=rank)
+    for former, row in enumerate(row for (chunk,) in chunks for row in unpack_chunk(chunk)):
+        if is_mine(row):
+            number += 1
+            rank = rank if row.rank == before else number
+            before = row.rank
+            origins = {**(row.origins or {}), former_shards: former}
+            yield row._replace(rank=rank, origins=origins)
 
 
 def _part_certificates(

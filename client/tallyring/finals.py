@@ -27,6 +27,7 @@ class FinalEntry:
 
     member: None if it was erased.
     banned: it is banned now; the row does not change.
+    rank_uncertain: an older version's erasure in its tie may have worsened its rank and band.
     groups: its place in each of its groups, by grouping.
     """
 
@@ -36,6 +37,7 @@ class FinalEntry:
     reached_at: datetime | None = None
     band: str | None = None
     banned: bool = False
+    rank_uncertain: bool = False
     profile: Profile | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
 
@@ -66,6 +68,7 @@ class FinalRank(FinalVersion):
     reached_at: datetime | None = None
     band: str | None = None
     banned: bool = False
+    rank_uncertain: bool = False
     profile: Profile | None = None
     group: str | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)

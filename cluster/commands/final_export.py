@@ -37,10 +37,14 @@ class ExportError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """The first and the last line of an export whose hash and signature are right."""
+    """The first and the last line of an export whose hash and signature are right.
+
+    uncertain_ranks: how many rows have `rank_uncertain`.
+    """
 
     header: HeaderLine
     end: EndLine
+    uncertain_ranks: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +71,7 @@ def verify(path: Path) -> Verified:
     with closing(_lines(path)) as lines:
         first = next(lines, b"").removesuffix(b"\n")
         header = _header(first)
-        hashes, places = Hashes(header), Places(header)
+        hashes, places, uncertain_ranks = Hashes(header), Places(header), 0
         for number in range(header.members):
             line = next(lines, b"")
             if not line.endswith(b"\n"):
@@ -76,6 +80,7 @@ def verify(path: Path) -> Verified:
                 fields, row = read_row(line, number)
                 hashes.add(fields, row)
                 places.add(fields)
+                uncertain_ranks += fields.rank_uncertain is True
             except ValueError as error:
                 raise ExportError(
                     f"line {number + 2} does not match the signed data: {error}"
@@ -97,7 +102,7 @@ def verify(path: Path) -> Verified:
             raise ExportError("unexpected data after the signature")
     if end.rows != header.members or not is_signed(first, end):
         raise ExportError("signature does not match the header")
-    return Verified(header, end)
+    return Verified(header, end, uncertain_ranks)
 
 
 def _lines(path: Path) -> Generator[bytes, None, None]:

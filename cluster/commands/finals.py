@@ -250,7 +250,7 @@ def _verified(path: Path, key: str | None) -> dict[str, Any]:
         "members": header.members,
         "key": end.key,
         "public_key": end.public_key,
-    }
+    } | ({"uncertain_ranks": export.uncertain_ranks} if export.uncertain_ranks else {})
 
 
 def _wrong(path: Path, why: str, hint: str) -> CommandError:
@@ -258,11 +258,12 @@ def _wrong(path: Path, why: str, hint: str) -> CommandError:
 
 
 def _is_right(answer: dict[str, Any]) -> str:
+    uncertain = answer.get("uncertain_ranks")
     return (
         f"{safe(answer['board'])} {safe(answer['window'])}, version {answer['version']}"
         f" ({answer['mode']}): {plural(answer['members'], 'row')}, hash {answer['hash']};"
         " hash and signature are valid"
-    )
+    ) + (f"; {plural(uncertain, 'uncertain rank')}" if uncertain else "")
 
 
 # --- tables --------------------------------------------------------------------------------
@@ -336,9 +337,14 @@ def _rows(answer: dict[str, Any]) -> Table:
             *(safe(row[name] or "") for name in band),
             *(_place(row["groups"].get(name)) for name in groupings),
             row["reached_at"] or "",
-            "banned now" if row.get("banned") else "",
+            ", ".join(_notes(row)),
         )
     return made
+
+
+def _notes(row: dict[str, Any]) -> list[str]:
+    notes = {"banned": "banned now", "rank_uncertain": "rank uncertain"}
+    return [text for field, text in notes.items() if row.get(field)]
 
 
 def _place(place: dict[str, Any] | None) -> str:
@@ -360,8 +366,7 @@ def _member(answer: dict[str, Any]) -> str:
     ]
     if display_name(answer):
         lines.append(f"name: {safe(display_name(answer))}")
-    if answer.get("banned"):
-        lines.append("banned now")
+    lines += _notes(answer)
     if answer["conflict"]:
         lines.append(CONFLICT)
     return "\n".join(lines)

@@ -20,7 +20,7 @@ from cluster.simulator.agent import SimulatedAgent
 def hash_of(space: bytes, rows: list[FinalRow], rewards: Mapping[str, Any] | None = None) -> bytes:
     """The hash of a final's rows, written down once more."""
     digests = [] if rewards is None else [sha256(msgpack.packb(rewards)).digest()]
-    for rank, score, reached_ms, member, proof, groups in rows:
+    for rank, score, reached_ms, member, proof, groups, _ in rows:
         digest = proof if member is None else sha256(proof + member).digest()
         fields = [rank, score, reached_ms, digest, *([groups] if groups else [])]
         digests.append(sha256(msgpack.packb(fields)).digest())

@@ -96,7 +96,7 @@ def _purge_finals(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> Non
                 erased = agent.state.erased
                 kept = without_names(chunk, erased.closed)
                 if kept is not None:
-                    agent.run([StoreFinalChunks(space, hash_, ((number, kept),), erased)], now_ms)
+                    agent.run([StoreFinalChunks(space, hash_, ((number, kept),), None)], now_ms)
                     seen["name taken out of a final"] += 1
 
 

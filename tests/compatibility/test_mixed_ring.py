@@ -1,11 +1,13 @@
 """A ring of this code and the real code of a release converges exactly, without false alarms."""
 
 import subprocess
+import sys
 from collections import Counter
 from contextlib import ExitStack
 
 import pytest
 
+from agent.boards.final_rows import FinalRow, pack_chunk
 from cluster.commands.terminal import CommandError
 from tests.compatibility.agent_process import ROOT, Agent, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
@@ -162,14 +164,18 @@ def test_the_release_opens_data_that_uses_no_new_feature(tmp_path, released_tree
         agent.start()
         agent.set_clock(MONDAY)
         agent.api.send("PUT", "/v1/boards/points", BOARD)
-        agent.write("points", *(keyed(name, 5) for name in ("ann", "bob", "banned", "erased")))
+        agent.write(
+            "points", *(keyed(name, 5) for name in ("ann", "bob", "banned", "erased", "tied"))
+        )
         agent.api.send("PUT", "/v1/boards/points/entries/bob", {"score": 70, "reason": "lost"})
         agent.api.send("PUT", "/v1/bans/banned", {"reason": "bot"})
         agent.api.send("DELETE", "/v1/members/erased")
         wait_for(lambda: agent.api.get("/v1/members/erased")["purged"])
         agent.set_clock(TUESDAY)
-        wait_for(lambda: agent.api.get(f"{FINAL}/ann")["rank"], 2)
+        wait_for(lambda: agent.api.get(f"{FINAL}/ann")["rank"], 3)
         stored = agent.api.get(FINAL)["certificate"]["hash"]
+        agent.api.send("DELETE", "/v1/members/tied")  # records its position
+        wait_for(lambda: agent.api.get("/v1/members/tied")["complete"])
 
     for tree, score in ((released_tree, 5), (ROOT, 6)):
         with Agent(tmp_path, "eu", TUESDAY, tree, shards=2) as agent:
@@ -179,3 +185,10 @@ def test_the_release_opens_data_that_uses_no_new_feature(tmp_path, released_tree
             wait_for(lambda a=agent: a.api.get(FINAL)["certificate"]["hash"], stored)
             assert alarms(agent) == []
             agent.write("points", {"member": "ann", "add": 1})
+
+
+def test_the_release_reads_final_rows_that_this_version_has_split(released_tree):
+    chunk = pack_chunk([FinalRow(1, 5, None, b"ann", b"salt", origins={1: 7})])
+    script = f"from agent.boards.final_rows import *; print(tuple(*unpack_chunk({chunk!r})))"
+    output = subprocess.check_output([sys.executable, "-c", script], cwd=released_tree)
+    assert output.strip() == b"(1, 5, None, b'ann', b'salt')"

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from agent.boards.definition import Definition
 from agent.boards.due_marks import DueMark, due_marks
+from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Row, row_of
 from agent.crdt.slot import Kind, slot_of_one
 from agent.entry import Entry
+from agent.replica.collection import DeleteCells
 from agent.replica.final_marks import StoreFinalChunks, changed_since
-from tests.unit.core_agents import HOUR_MS, NOW_MS, CoreAgent, three
+from agent.replica.moderation import Erase
+from tests.unit.core_agents import HOUR_MS, KEY_16, NOW_MS, CoreAgent, three
 
 BOARD = Definition(rule="best", windows=(WindowSpec("hour", grace="5m", keep="1h"),))
 LATER_MS = NOW_MS + 2 * HOUR_MS
@@ -77,6 +80,24 @@ def test_a_mark_that_the_vector_covers_is_not_written_again() -> None:
     assert a.set_marks(mark)
     assert not due_now(a)
     assert not a.set_marks(DueMark(mark.kind, mark.series, mark.window, again=True))
+
+
+def test_copy_keeps_an_erased_name_only_until_the_purge_has_deleted_its_cells():
+    (a,) = three(BOARD, names="a")
+    a.write("b", Entry("m", score=1))
+    space = a.space("b", a.window("b", "hour").id)
+    a.set_marks(*due_now(a))
+    chunk = pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
+    copied = StoreFinalChunks(space, b"hash", ((0, chunk),), a.state.erased, 1, lsn=a.state.lsn)
+
+    def stored_name():
+        a.changed(copied)
+        return unpack_chunk(a.store.finals[space][b"hash"][0][0])[0].member
+
+    a.must(Erase(b"m", KEY_16))
+    assert stored_name() == b"m"
+    a.must(DeleteCells(tuple(row.key for row in a.rows() if row.member == b"m")))
+    assert stored_name() is None
 
 
 def test_a_copy_says_whether_its_window_has_changed_since() -> None:

@@ -1,5 +1,6 @@
 """The merged order of a sharded export is accepted only if one ranking rule explains it."""
 
+from functools import partial
 from heapq import merge
 from itertools import product
 from random import Random
@@ -52,6 +53,10 @@ def test_altered_ties_are_rejected(tied):
         check([(1, "z", 9, 0, 0, 1), *tied])
 
 
+def plain_key(order, member):
+    return member[0], order.encoding.composite(0, member[1]), member[2]
+
+
 def ranked(members, order):
     before = None
     for number, member in enumerate(members):
@@ -69,11 +74,7 @@ def test_shards_certified_under_other_ties_are_accepted(low):
         for shard, order in enumerate(certified):
             names = [f"m{n}-{shard}" for n in range(20)]
             members = [(random.choice(scores), random.randrange(4_000), n, shard) for n in names]
-            members.sort(
-                key=lambda m, order=order: order.key(*m[:2], m[2].encode()), reverse=not low
-            )
+            members.sort(key=partial(plain_key, order), reverse=not low)
             parts.append(ranked(members, order))
-        rows = merge(
-            *parts, key=lambda m, order=merged: order.key(*m[:2], m[2].encode()), reverse=not low
-        )
+        rows = merge(*parts, key=partial(plain_key, merged), reverse=not low)
         check((rank, name, s, ms, *rest) for s, ms, name, *rest, rank in ranked(rows, merged))

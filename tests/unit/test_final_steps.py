@@ -254,7 +254,9 @@ def test_chunks_hold_rows_as_they_are() -> None:
     assert [row.member for row in unpack_chunk(kept)] == [None, None, b"r"]
 
 
-@pytest.mark.parametrize("data", [b"", b"x", pack_chunk([])[:-1], pack_chunk([(1, 2)])])  # type: ignore[list-item]
+@pytest.mark.parametrize(
+    "data", [b"", b"x", pack_chunk([])[:-1], pack_chunk([ROWS[0]._replace(rank="1")])]
+)
 def test_what_is_no_chunk_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="final"):
         unpack_chunk(data)

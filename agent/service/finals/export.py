@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import UNSET
 
-from agent.boards.final_order import RowOrder, SortKey
+from agent.boards.final_order import Doubts, RowOrder, SortKey
 from agent.boards.final_rewards import Rewards, unranked_places
 from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate
@@ -36,6 +36,7 @@ from agent.service.finals.copy_reads import read_copy, rewards_of
 from agent.service.finals.groups import MergedPlaces, places_in_copy
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
 from agent.service.finals.merging import MergedFinal, find_merged
+from agent.service.finals.seeking import keys_at
 from agent.service.services import Services
 from agent.shards import ring_name
 from agent.store.final_copy import CopyReader
@@ -237,10 +238,13 @@ async def _export_merged(context: Context, request: ExportFinal) -> Export:
         shard=UNSET,
     )
 
-    async def rows_of(shard: int) -> AsyncIterator[RowLine]:
+    async def rows_of(shard: int) -> AsyncIterator[tuple[SortKey, RowLine]]:
         async for lines in _chunks_of(context, shard, firsts[shard], 0):
-            for row in _row_lines(lines):
-                yield row
+            if rows := _row_lines(lines):
+                numbers = range(rows[0].row, rows[-1].row + 1)
+                keys = await keys_at(context.services, merged, None, shard, numbers)
+                for pair in zip(keys, rows, strict=True):
+                    yield pair
 
     rewards = merged.rewards
     places = None if rewards is None else MergedPlaces(context.services, merged.copies, rewards)
@@ -283,29 +287,35 @@ def _shard_rewards(final: MergedFinal) -> list[Rewards | None] | None:
 
 
 async def _merged_rows(
-    rows: Mapping[int, AsyncIterator[RowLine]], order: RowOrder
+    rows: Mapping[int, AsyncIterator[tuple[SortKey, RowLine]]], order: RowOrder
 ) -> AsyncIterator[RowLine]:
     """The rows of all shards in the board's order, with their ranks there."""
     heads: dict[int, RowLine] = {}
     keys: dict[int, SortKey] = {}
 
     async def move(shard: int) -> None:
-        if (row := await anext(rows[shard], None)) is None:
+        if (pair := await anext(rows[shard], None)) is None:
             keys.pop(shard, None)
-            return
-        name = None if row.member is None else row.member.encode()
-        heads[shard], keys[shard] = row, order.key(row.score, row.reached_ms, name, keys.get(shard))
+        else:
+            keys[shard], heads[shard] = pair
 
     for shard in rows:
         await move(shard)
-    best, before, number = min if order.encoding.low else max, None, 0
+    doubts, before, number = Doubts(order), None, 0
     while keys:
-        shard = best(keys, key=keys.__getitem__)
-        row = heads[shard]
+        key = order.first(keys.values())
+        row = heads[key.shard]
         rank = order.rank(before, row.score, number)
-        yield msgspec.structs.replace(row, row=number, rank=rank, shard=shard, shard_rank=row.rank)
+        yield msgspec.structs.replace(
+            row,
+            row=number,
+            rank=rank,
+            shard=key.shard,
+            shard_rank=row.rank,
+            rank_uncertain=doubts.add(key) or UNSET,
+        )
         before, number = (row.score, rank), number + 1
-        await move(shard)
+        await move(key.shard)
 
 
 def _header(ring: str, requested: RequestedFinal, certificate: Certificate) -> HeaderLine:

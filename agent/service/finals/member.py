@@ -15,11 +15,9 @@ import msgspec
 from cachetools import LRUCache
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_order import RowOrder
+from agent.boards.final_order import SortKey
 from agent.boards.final_rewards import GroupPlace
 from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Order, order_of
-from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import INTEGERS
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
@@ -33,10 +31,11 @@ from agent.service.finals.copy_reads import read_point
 from agent.service.finals.groups import requested_group
 from agent.service.finals.lookup import FinalName, FinalRequest, name_of_final
 from agent.service.finals.merging import MergedFinal, merged_final
-from agent.service.finals.seeking import first_keys
+from agent.service.finals.seeking import key_reader
 from agent.service.finals.shards import ask_shard
 from agent.service.services import Services
 from agent.store.final_copy import CopyReader
+from agent.store.final_keys import Cut, Merge
 from agent.store.finals import Held
 
 FINALS_CACHED = 1_024
@@ -50,6 +49,8 @@ class FinalMemberAnswer(msgspec.Struct):
     band: null if none applies.
     groups: its certified rank in each of its groups, if the board had groupings.
     banned: present and true if the member is currently banned. The certified row does not change.
+    rank_uncertain: present and true if the position of an erased row in the same tie was lost.
+        The certified ranks and bands may then have been better.
     conflict: as in a page of the standings.
     """
 
@@ -69,6 +70,7 @@ class FinalMemberAnswer(msgspec.Struct):
     groups: dict[str, GroupPlace] | UnsetType = UNSET
     banned: bool | UnsetType = UNSET
     profile: Profile | UnsetType | None = UNSET
+    rank_uncertain: bool | UnsetType = UNSET
 
 
 class ShowFinalMember(FinalRequest, kw_only=True):
@@ -88,23 +90,26 @@ class _Query(NamedTuple):
 
     since: the revision at which its certificate was read; None if that has just happened.
     copy: None if the shard is proven empty.
-    row, order: the member's row and how to compare it; None in the shard that has to find it.
+    row, key: of the member; None in the shard that has to find it.
     """
 
     space: bytes
     since: Revision | None
     copy: Held | None
     member: bytes
-    row: FinalRow | None = None
-    order: Order | None = None
+    merge: Merge
+    row: FinalRow | None
+    key: SortKey | None
 
 
 class _Counts(NamedTuple):
     """A shard's rows that outrank the member: overall, and by grouping with the group's size."""
 
     row: FinalRow | None = None
+    key: SortKey | None = None
     ahead: int = 0
     groups: dict[str, tuple[int, int]] | None = None
+    is_guess: bool = False
 
 
 @dataclass(slots=True)
@@ -124,22 +129,21 @@ async def _count(services: Services, query: _Query) -> _Counts | None:
         return None
     if query.copy is None:
         return _Counts()
-    firsts = {} if query.order is None else first_keys(services, query.copy, query.order)
+    keys = key_reader(services, query.copy, query.merge)
 
     def read(reader: CopyReader) -> _Counts:
-        row = query.row or reader.find(query.member)
-        if row is None:
+        if query.row is not None and query.key is not None:
+            row, key, cut = query.row, query.key, keys(reader).cut(query.key)
+        elif (number := reader.find(query.member)) is not None:
+            row, key = reader.row(number), keys(reader).key(number)
+            cut = Cut(row.rank - 1, is_guess=False)
+        else:
             return _Counts()
-        ahead = row.rank - 1
-        if query.order is not None:
-            order = RowOrder(ScoreEncoding(*query.order))
-            key = order.key(row.score, row.reached_ms, query.member)
-            ahead = reader.count_outranking(key, order, firsts)
         groups = {
-            group[0]: (reader.index.count_before(group, ahead), reader.index.size(group))
+            group[0]: (reader.index.count_before(group, cut.rows), reader.index.size(group))
             for group in (row.groups or {}).items()
         }
-        return _Counts(row, ahead, groups)
+        return _Counts(row, key, cut.rows, groups, cut.is_guess)
 
     return await read_point(services, query.copy, read)
 
@@ -148,19 +152,19 @@ async def _count_all(
     services: Services, final: MergedFinal, member: str, *, is_cached: bool
 ) -> list[_Counts] | None:
     """The counts of all shards, the member's first; None if cached certificates are outdated."""
+    merge = final.merge
 
-    async def count(shard: int, row: FinalRow | None, copy: Held | None) -> _Counts | None:
+    async def count(shard: int, own: _Counts, copy: Held | None) -> _Counts | None:
         since = final.shards[shard].revision if is_cached else None
-        order = None if row is None else order_of(final.order.encoding)
-        query = _Query(final.space, since, copy, member.encode(), row, order)
+        query = _Query(final.space, since, copy, member.encode(), merge, own.row, own.key)
         return await ask_shard(services, shard, SHARD_COUNTS, query)
 
     own_shard = services.shards.of(member)
-    own = await count(own_shard, None, final.copies[own_shard])
+    own = await count(own_shard, _Counts(), final.copies[own_shard])
     if own is None:
         return None
     others = [
-        count(shard, own.row, copy if own.row else None)
+        count(shard, own, copy if own.row else None)
         for shard, copy in enumerate(final.copies)
         if shard != own_shard
     ]
@@ -217,6 +221,7 @@ def _answer(
         score=(certificate.score_format or INTEGERS).show(row.score),
         reached_at=time_text(row.reached_ms),
         band=(rewards and rewards.band(rank, total)) or None,
+        rank_uncertain=any(each.is_guess for each in counts) or UNSET,
     )
     if services.queue.state.bans.hides(request.member.encode(), name.board):
         answer.banned = True

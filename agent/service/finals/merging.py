@@ -10,6 +10,7 @@ from agent.boards.catalog import Catalog
 from agent.boards.definition import shape_of
 from agent.boards.final_order import RowOrder
 from agent.boards.final_rewards import Rewards
+from agent.boards.finals import order_of
 from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.space import decode_space
 from agent.errors import NotFound
@@ -23,6 +24,7 @@ from agent.service.finals.shards import (
     whole_final,
 )
 from agent.service.services import Services
+from agent.store.final_keys import Merge
 from agent.store.finals import Held
 
 _UNMERGED = ScoreEncoding("member", False, 0, 0, 1)  # a single shard's rows are never compared
@@ -48,6 +50,12 @@ class MergedFinal(NamedTuple):
     has_conflict: bool
     catalog: Catalog
     is_settled: bool
+
+    @property
+    def merge(self) -> Merge:
+        """What a shard needs to compare its rows with those of the others."""
+        certificate, order = self.whole.certificate, order_of(self.order.encoding)
+        return Merge(order, certificate.version, bytes.fromhex(certificate.hash))
 
 
 async def find_merged(

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from itertools import chain
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_order import RowOrder, SortKey
+from agent.boards.final_order import Doubts, RowOrder, SortKey
 from agent.boards.final_rewards import Group, GroupPlace, Rewards, group_of, unranked_places
 from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Certificate, Order, order_of
-from agent.boards.score_encoding import ScoreEncoding
+from agent.boards.finals import Certificate
 from agent.boards.score_format import ScoreFormat
 from agent.crdt.profile import Profile
 from agent.entry import Score
@@ -33,10 +32,11 @@ from agent.service.finals.copy_reads import read_copy, rewards_of
 from agent.service.finals.groups import MergedPlaces, places_in_copy, requested_group
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
 from agent.service.finals.merging import MergedFinal, find_merged
-from agent.service.finals.seeking import count_outranking, seek
+from agent.service.finals.seeking import count_outranking, key_reader, keys_at, seek
 from agent.service.finals.shards import whole_versions
 from agent.service.services import Services
 from agent.store.final_copy import CopyReader
+from agent.store.final_keys import Merge
 
 
 class FinalEntry(msgspec.Struct):
@@ -46,6 +46,8 @@ class FinalEntry(msgspec.Struct):
     banned: present and true if the member is currently banned. The certified row does not change.
     band: present if the board, or the requested grouping, had bands; null if none applies.
     groups: its place in each of its groups. Present on overall pages of a board with groupings.
+    rank_uncertain: present and true if the position of an erased row in the same tie was lost.
+        The certified ranks and bands may then have been better.
     """
 
     rank: int
@@ -57,6 +59,7 @@ class FinalEntry(msgspec.Struct):
     band: str | UnsetType | None = UNSET
     groups: dict[str, GroupPlace] | UnsetType = UNSET
     profile: Profile | UnsetType | None = UNSET
+    rank_uncertain: bool | UnsetType = UNSET
 
 
 class FinalAnswer(msgspec.Struct):
@@ -88,19 +91,19 @@ class FinalAnswer(msgspec.Struct):
 
 
 class ShowFinal(VersionRequest):
-    """A page of final standings, optionally of one group. Only a coordinator sets `order`."""
+    """A page of final standings, optionally of one group. Only a coordinator sets `merge`."""
 
     offset: int = 0
     limit: int | None = None
     group: str | None = None
-    order: Order | None = None
+    merge: Merge | None = None
     profiles: bool = False
 
 
 class FinalPage(msgspec.Struct):
     """The hash of the final standings, and the page unless the caller has it cached.
 
-    keys: if the request has an `order`, the sort key of each row.
+    keys: if the request has `merge`, the sort key of each row.
     """
 
     hash: str
@@ -135,7 +138,7 @@ async def _merge_shards(context: Context, request: ShowFinal) -> FinalPage:
             version=part.version,
             expected=frozenset({part.hash}),
             cached=frozenset(),
-            order=order_of(final.order.encoding),
+            merge=final.merge,
         )
         return await run_in(context, shard, show_final, pinned)
 
@@ -143,14 +146,23 @@ async def _merge_shards(context: Context, request: ShowFinal) -> FinalPage:
         *(page_of(shard, part) for shard, part in enumerate(final.whole.parts) if part)
     )
     answer = _merge_pages(final, [each.page for each in results if each.page is not None])
-    keyed = _sorted_rows(final.order, results)[: surplus + limit]
+    keyed = list(islice(_merged_rows(final.order, results), surplus + limit))
     outranking = skipped
     if keyed and any(skipped) and final.order.encoding.ties == "shared":
         outranking = await count_outranking(services, final, group, keyed[0][0])
-    before = (keyed[0][0][0], 1 + sum(outranking)) if keyed else None
-    for number, ((score, _, _), row) in enumerate(keyed, sum(skipped)):
-        row.rank = final.order.rank(before, score, number)
-        before = score, row.rank
+    before = (keyed[0][0].score, 1 + sum(outranking)) if keyed else None
+    last_skipped = await asyncio.gather(
+        *(
+            keys_at(services, final, group, shard, range(count - 1, count))
+            for shard, count in enumerate(skipped)
+            if count
+        )
+    )
+    doubts = Doubts(final.order, chain(*last_skipped))
+    for number, (key, row) in enumerate(keyed, sum(skipped)):
+        row.rank = final.order.rank(before, key.score, number)
+        row.rank_uncertain = doubts.add(key) or UNSET
+        before = key.score, row.rank
     rows = [row for _, row in keyed]
     if rewards is not None:
         places = MergedPlaces(services, final.copies, rewards, skipped, outranking)
@@ -162,15 +174,19 @@ async def _merge_shards(context: Context, request: ShowFinal) -> FinalPage:
     return FinalPage(tag, answer)
 
 
-def _sorted_rows(order: RowOrder, results: Sequence[FinalPage]) -> list[tuple[SortKey, FinalEntry]]:
-    """The rows of all shards with their keys, best first. Equal keys keep their order."""
-    pairs = (
-        pair
+def _merged_rows(
+    order: RowOrder, results: Sequence[FinalPage]
+) -> Iterator[tuple[SortKey, FinalEntry]]:
+    """The rows of all shards with their keys, best first."""
+    rows = {
+        (key.shard, key.number): row
         for result in results
         if result.page is not None
-        for pair in zip(result.keys, result.page.entries, strict=True)
+        for key, row in zip(result.keys, result.page.entries, strict=True)
+    }
+    return (
+        (key, rows[key.shard, key.number]) for key in order.merged(each.keys for each in results)
     )
-    return sorted(pairs, key=lambda pair: pair[0], reverse=not order.encoding.low)
 
 
 def _merge_pages(final: MergedFinal, pages: Sequence[FinalAnswer]) -> FinalAnswer:
@@ -209,18 +225,15 @@ async def _page(
     offset, limit = request.offset, request.limit or PAGE_DEFAULT
     state, copy = services.queue.state, requested.held[certificate.hash]
     rewards, is_whole = await rewards_of(services, copy), services.shards.count == 1
-    if request.order is None:
+    if request.merge is None:
         group = _group_of(request, rewards, requested.window)
     else:  # checked by the coordinator; in a conflict, this shard may lack the grouping
         group = None if request.group is None else group_of(request.group)
+    keys_in = None if request.merge is None else key_reader(services, copy, request.merge)
 
     def read(reader: CopyReader) -> tuple[int, list[FinalEntry], list[SortKey]]:
         total = copy.members if group is None else reader.index.size(group)
-        numbers: Sequence[int] = range(offset, min(offset + limit, total))
-        if group is not None:
-            numbers = reader.index.rows(group, offset, limit)
-        order = None if request.order is None else RowOrder(ScoreEncoding(*request.order))
-        entries, keys = [], []
+        numbers, entries = reader.numbers(group, offset, limit), []
         for number in numbers:
             row = reader.row(number)
             entry = _entry(state, requested.board.name, row, certificate.score_format)
@@ -235,9 +248,7 @@ async def _page(
             if rewards is not None and is_whole:
                 entry.band = rewards.band(entry.rank, total, None if group is None else group[0])
             entries.append(entry)
-            if order is not None:
-                keys.append(reader.sort_key(number, order))
-        return total, entries, keys
+        return total, entries, [] if keys_in is None else [*map(keys_in(reader).key, numbers)]
 
     total, entries, keys = await read_copy(services, copy, read)
     answer = FinalAnswer(

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import { path } from "./transport.js";

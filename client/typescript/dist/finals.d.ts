@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
 const BATCH_ROWS = 1_000;

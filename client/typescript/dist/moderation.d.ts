@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 import { CorrectionMethods } from "./corrections.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;

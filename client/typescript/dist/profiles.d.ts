@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 import { FinalMethods } from "./finals.js";
 import { type Rows } from "./importing.js";
 import type { After, Schemas } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";

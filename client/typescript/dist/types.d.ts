@@ -1,4 +1,4 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 /** Types that several groups of methods share. */
 import type { components } from "../api.js";
 export type Schemas = components["schemas"];

@@ -1,2 +1,2 @@
-// Made by `make typescript` from c206ea3a1d3fb740
+// Made by `make typescript` from ddb81b17bf01ec69
 export {};

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 BANDS = [{"name": "gold", "top": 3}, {"name": "silver", "top_percent": 12.5}]
 TEAM_BANDS = [{"name": "up", "top": 2}, {"name": "down", "bottom_percent": 30}]
 REWARDS = {"bands": BANDS, "groups": [{"name": "team", "bands": TEAM_BANDS}, {"name": "country"}]}
-ROW_FIELDS = ("rank", "member", "score", "band", "groups")
+ROW_FIELDS = ("rank", "member", "score", "band", "groups", "rank_uncertain")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 2])
@@ -191,23 +191,6 @@ async def test_certified_rows_outlive_bans_erasures_expiry_and_the_definition(fi
     await assert_certified(finals, "eu", "kept", day, expected)
     await finals.send("eu", "POST", "/v1/boards/kept/reset", {"rule": "best", "order": "low"})
     await assert_certified(finals, "eu", "kept", day, expected, "generation=0")
-
-
-async def test_routes_agree_after_an_erasure_within_a_tie(finals):
-    names = sorted(f"tie-{number}" for number in range(12))
-    await finals.board("tie", **REWARDS)
-    await play(
-        finals, "eu", "tie", [{"member": n, "add": 1, "groups": {"team": "a"}} for n in names]
-    )
-    day = await finals.next_day()
-    before = await paged(finals, "eu", "tie", day)
-    await finals.send("eu", "DELETE", f"/v1/members/{names[-1]}")
-    before[0]["member"] = None
-    await assert_certified(finals, "eu", "tie", day, before)
-    await finals.send("eu", "DELETE", f"/v1/members/{names[4]}")
-    rows = await paged(finals, "eu", "tie", day)
-    await assert_certified(finals, "eu", "tie", day, rows)
-    assert [row["member"] for row in rows if row["member"]] == [*names[-2:4:-1], *names[3::-1]]
 
 
 async def test_revision_adds_late_groups_and_the_feed_lists_both_versions(finals):
