@@ -84,6 +84,12 @@ def test_enums_in_requests_have_names() -> None:
             assert not [each for each in objects(schema) if "enum" in each], schema["title"]
 
 
+def test_lists_of_nullable_numbers_are_conditional() -> None:
+    items = DOCUMENT["components"]["schemas"]["HistoryAnswer"]["properties"]["lag_ms"]["items"]
+    assert "if" in items
+    assert [bool(faults(items, each, DOCUMENT)) for each in (1, None, "1")] == [False, False, True]
+
+
 def test_only_peer_and_shard_routes_are_internal() -> None:
     declared = {tag["name"] for tag in DOCUMENT["tags"]}
     for path, operations in DOCUMENT["paths"].items():

@@ -100,6 +100,9 @@ def _portable(schema: Schema, shared: dict[str, Schema]) -> Schema:
     for keyword in ("items", "additionalProperties"):
         if isinstance(result.get(keyword), dict):
             result[keyword] = _portable(result[keyword], shared)
+    match result.get("items"):
+        case {"anyOf": [{"type": "integer" | "number"} as number, _]}:
+            result["items"] = either(_NULL, _NULL, number)  # or C# cannot decode the nulls
     if "prefixItems" in result:  # a tuple, whose length `maxItems` also limits
         result["prefixItems"] = [_portable(child, shared) for child in result["prefixItems"]]
         result["items"] = {}
