@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from agent.boards.catalog import BoardWindow
 from agent.crdt.cell import Row
 from agent.crdt.group import GROUP_KINDS
 from agent.projection.projected import Projected
-from agent.ranks.group_index import NO_SCORE, IndexUpdate, group_name, sort_key
+from agent.ranks.group_index import NO_SCORE, IndexUpdate, sort_key
 from agent.store.lookup import above
 from agent.store.snapshot import SqliteSnapshot
 
@@ -49,17 +49,16 @@ def names_after(snapshot: SqliteSnapshot, space: bytes, after: bytes, limit: int
 
 def index_updates(placed: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:
     """The updates of a window's group index for these members; the last of each member wins."""
-    groupings = [(each.name, each.slot) for each in placed.definition.groups or ()]
-
-    def names(groups: Mapping[bytes, bytes]) -> list[bytes | Literal[False]]:
-        return [slot in groups and group_name(name, groups[slot]) for name, slot in groupings]
-
+    prefixes = [(each.slot, f"{each.name}:".encode()) for each in placed.definition.groups or ()]
     updates: dict[bytes, IndexUpdate] = {}
     for each in members:
-        key = NO_SCORE if each.composite is None else sort_key(int(each.composite))
-        updates[each.member] = (
-            each.member,
-            False if each.keeps_score else key,
-            False if each.groups is None else names(each.groups),
-        )
+        member, composite, groups = each.member, each.composite, each.groups
+        key = NO_SCORE if composite is None else sort_key(int(composite))
+        names: list[bytes | Literal[False]] | Literal[False] = False
+        if groups is not None:
+            names = []
+            for slot, prefix in prefixes:  # `group_name`, without a call per member
+                value = groups.get(slot)
+                names.append(False if value is None else value and prefix + value)
+        updates[member] = member, False if each.keeps_score else key, names
     return [*updates.values()]

@@ -2,7 +2,7 @@
 --
 -- updates  {member, sort key, {group per grouping}} for distinct members; false keeps a value
 local function update_groups(set, index, states, updates)
-  local call, sub = redis.call, string.sub
+  local call, sub, max = redis.call, string.sub, math.max
   local NO_ID, NO_SCORE = '\0\0\0\0', '\0\0\0\0\0\0\0\0'
   local exists = call('EXISTS', states)
   if exists ~= call('EXISTS', index) or exists < call('EXISTS', set) then
@@ -16,33 +16,38 @@ local function update_groups(set, index, states, updates)
     list[size + 1], list[size + 2] = first, second
   end
 
-  local function intern(name)
-    local id = call('HMGET', states, '\0n' .. name)[1]
+  local members, unknown, fields = {}, {}, {}
+  for i, update in ipairs(updates) do
+    members[i] = update[1]
+    for position = 1, update[3] and #update[3] or 0 do
+      local name = update[3][position]
+      if name and not ids[name] then
+        ids[name], unknown[#unknown + 1], fields[#fields + 1] = true, name, '\0n' .. name
+      end
+    end
+  end
+  for i, id in ipairs(fields[1] and call('HMGET', states, unpack(fields)) or {}) do
+    local name = unknown[i]
     if not id then
       last_id = (last_id or tonumber(call('HMGET', states, '\0')[1]) or 0) + 1
       id = struct.pack('>I4', last_id)
-      append(stored, '\0n' .. name, id)
+      append(stored, fields[i], id)
       append(added, '0', NO_ID .. name)
     end
     ids[name], names[id] = id, name
-    return id
   end
 
-  local members = {}
-  for i, update in ipairs(updates) do
-    members[i] = update[1]
-  end
   for i, old in ipairs(call('HMGET', states, unpack(members))) do
     local member, groups = members[i], updates[i][3]
     old = old or NO_SCORE
     local old_key = sub(old, 1, 8)
     local key = updates[i][2] or old_key
     local state, gap = key, ''
-    for position = 1, math.max(groups and #groups or 0, (#old - 8) / 4) do
+    for position = 1, max(groups and #groups or 0, (#old - 8) / 4) do
       local old_id = sub(old, 5 + 4 * position, 8 + 4 * position)
       old_id = #old_id == 4 and old_id or NO_ID
       local name = groups and groups[position]
-      local id = name and (ids[name] or intern(name)) or old_id
+      local id = name and ids[name] or old_id
       if id ~= old_id then
         growth[id], growth[old_id] = (growth[id] or 0) + 1, (growth[old_id] or 0) - 1
       end

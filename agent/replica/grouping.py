@@ -6,13 +6,14 @@ itself knows nothing about them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
-from typing import NamedTuple
+from typing import TypeAlias
 
 from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping, find_grouping, value_bytes
 from agent.boards.rules.base import Cells, Effect, Group, ReadSet, Writer, count_each
+from agent.boards.windows.routing import Route
 from agent.crdt import group as groups
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
@@ -22,12 +23,8 @@ from agent.errors import Malformed, Refused, drop_frames
 _groups_of = attrgetter("groups")
 
 
-class Named(NamedTuple):
-    """A validated group of an entry. `value` is a tier if the grouping has divisions."""
-
-    grouping: Grouping
-    slot: bytes
-    value: bytes
+Named: TypeAlias = tuple[Grouping, bytes, bytes]
+"""A validated group of an entry: its grouping, its slot, and its value or tier."""
 
 
 class GroupWriter:
@@ -36,21 +33,23 @@ class GroupWriter:
     def __init__(self, board: Board, cells: Cells, writer: Writer) -> None:
         assert board.definition is not None
         self._groupings = board.definition.groups
+        self._by_name = {
+            each.name: (each, each.slot, f"groups.{each.name}") for each in self._groupings or ()
+        }
         self._cells = cells
         self._writer = writer
-        self._checked: dict[tuple[str, str | None], Named] = {}
         self.values: dict[Key, Value] = {}
 
     def checked(self, given: Mapping[str, str | None]) -> list[Named]:
         """Validate the `groups` of an entry; raises Malformed."""
-        return [self._checked.get(item) or self._check(*item) for item in given.items()]
-
-    def _check(self, name: str, text: str | None) -> Named:
-        grouping, field = find_grouping(self._groupings, name, "groups"), f"groups.{name}"
-        if text is None and grouping.size is not None:
-            raise Malformed("expected a tier; a member cannot leave its division", field=field)
-        value = b"" if text is None else value_bytes(text, field)
-        named = self._checked[name, text] = Named(grouping, grouping.slot, value)
+        named = []
+        for name, text in given.items():
+            if name not in self._by_name:
+                find_grouping(self._groupings, name, "groups")  # raises
+            grouping, slot, field = self._by_name[name]
+            if text is None and grouping.size is not None:
+                raise Malformed("expected a tier; a member cannot leave its division", field=field)
+            named.append((grouping, slot, b"" if text is None else value_bytes(text, field)))
         return named
 
     def assign(
@@ -80,7 +79,7 @@ class GroupWriter:
 
     def has_group_since(self, space: bytes, member: bytes, named: Named, at_ms: int) -> bool:
         """Whether an entry of this time, or a later one, has decided the member's group."""
-        key = (space, member, named.slot)
+        key = (space, member, named[1])
         current = self.values.get(key) or self._cells.value(key)
         return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
 
@@ -100,11 +99,13 @@ def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadS
     assert board.definition is not None
     if board.definition.groups:
         slots = {grouping.name: grouping.slot for grouping in board.definition.groups}
-        for entry, member, routes in writer.routed(board, filter(_groups_of, entries)):
+        add = reads.cells.add
+        for entry, _, routes in _routed(board, [*filter(_groups_of, entries)], writer):
+            member = entry.member.encode("utf-8", "replace")
             for name in entry.groups or ():
                 if slot := slots.get(name):
-                    for route in routes.open:
-                        reads.cells.add((route.space, member, slot))
+                    for route in routes:
+                        add((route.space, member, slot))
     return reads
 
 
@@ -124,24 +125,36 @@ def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc:
             named.append(())
     effect = _count_valid(board, batch, invalid, cells, writer, hlc)
     refused = {index for index, _ in effect.refused}
-    routing, now_ms = writer.routing(board), writer.now_ms
     duplicates = {
         batch.indexes[at] for at, note in effect.notes.items() if note.counted_ms is not None
     }
-    for index, entry, its_groups in zip(batch.indexes, batch.entries, named, strict=True):
+    routed, assign = _routed(board, batch.entries, writer), assigner.assign
+    for index, its_groups, (entry, at_ms, routes) in zip(batch.indexes, named, routed, strict=True):
         if its_groups and index not in refused:
-            at_ms = None if given_time(entry) is None else load_time_ms(entry, now_ms)
-            member, time_ms = entry.member.encode(), now_ms if at_ms is None else at_ms
-            for route in routing.at(time_ms).open:
+            member = entry.member.encode()
+            for route in routes:
                 for each in its_groups:
                     # A duplicate only adds a group that its original lacks here.
-                    if index in duplicates and assigner.has_group_since(
-                        route.space, member, each, time_ms
+                    if index not in duplicates or not assigner.has_group_since(
+                        route.space, member, each, writer.now_ms if at_ms is None else at_ms
                     ):
-                        continue
-                    assigner.assign(route.space, member, each, at_ms)
+                        assign(route.space, member, each, at_ms)
     effect.values.update(assigner.values)
     return effect
+
+
+def _routed(
+    board: Board, entries: Sequence[Entry], writer: Writer
+) -> Iterator[tuple[Entry, int | None, tuple[Route, ...]]]:
+    """Each entry, not validated yet, with its own time if it has one, and its open windows."""
+    routing, now_ms = writer.routing(board), writer.now_ms
+    routes, _, from_ms, to_ms = routing.at(now_ms)
+    for entry in entries:
+        at_ms = entry.at
+        if type(at_ms) is not int or not from_ms <= at_ms < to_ms:
+            at_ms = None if given_time(entry) is None else load_time_ms(entry, now_ms)
+            routes, _, from_ms, to_ms = routing.at(now_ms if at_ms is None else at_ms)
+        yield entry, at_ms, routes
 
 
 def _count_valid(

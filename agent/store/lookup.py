@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agent.crdt.cell import MemberKey, Row, row_of
-from agent.crdt.fingerprint import fits
+from agent.crdt.fingerprint import fingerprint_of, fits
 from agent.crdt.slot import COUNTER_SLOTS_BEFORE, COUNTER_SLOTS_FROM
 from agent.crdt.total import Total, total_with
 from agent.errors import DamagedCell
@@ -97,6 +97,18 @@ OWN_COUNTERS = _lookup(
     join="LEFT",
 )
 """The same without stamps. A member that has only a total gets a row with an empty slot."""
+OWN_COUNTERS_AND_CELL = _lookup(
+    f"{_VALUE}, {_numbers('t', 'print')}, {_ITS_TOTAL},"
+    f" {_numbers('c', 'major', 'minor')}, hex(c.body), {_numbers('c', 'inc', 'seq', 'print')}",
+    "cells",
+    f"{_WITH_TOTAL} LEFT JOIN cells AS c ON c.space = s AND c.member = m AND c.slot = l"
+    " WHERE t.space IS NOT NULL OR o.space IS NOT NULL",
+    "s",
+    "m",
+    "l",
+    join="LEFT",
+)
+"""The same, followed by the value, stamp and fingerprint of the member's cell in one more slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
 """Few cells of a member each, from one slot up to before another: see `above`."""
 
@@ -175,15 +187,20 @@ def fetch_all(
     return list(zip(*decoded, strict=True))
 
 
-def cell_in(member: MemberKey, columns: Sequence[Any]) -> Row:
-    """The cell in a row of CELLS, COUNTERS or GROUPS, checked.
+def cell_in(space: bytes, member: bytes, columns: Sequence[Any]) -> Row:
+    """The cell in a row of CELLS or GROUPS, checked.
 
     Raises:
         DamagedCell: it does not hold what was written to it.
     """
-    slot, major, minor, body, inc, seq, mark = columns[1:8]
-    row = row_of((member[0], member[1], unhexlify(slot), major, minor, unhexlify(body), inc, seq))
-    return checked(row, mark)
+    _, digits, major, minor, text, inc, seq, mark = columns
+    slot, body = unhexlify(digits), unhexlify(text)
+    if not (
+        type(major) is type(minor) is int
+        and fingerprint_of(space, member, slot, major, minor, body) == mark
+    ):
+        raise DamagedCell((space, member, slot))
+    return row_of((space, member, slot, major, minor, body, inc, seq))
 
 
 def checked(row: Row, mark: int) -> Row:

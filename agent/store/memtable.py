@@ -341,13 +341,18 @@ class View(NamedTuple):
         return self.cell((*member, _TOTAL))
 
     def sole_version(self, held: bytes | dict[bytes, bytes]) -> Version | None:
-        """The version of both a member's total and one of its cells, in the common case of one.
+        """The version of both a member's total and one of its cells, if it is the newest of both.
 
         `held` is the member's entry in the newest memtable that has it.
         """
-        if isinstance(held, dict):
+        if isinstance(held, bytes):
+            version = _unpack(held)
+        elif packed := held.get(_TOTAL):  # for example, the member's group changed as well
+            version = _unpack(packed)
+            if held.get(version.slot) is not packed:
+                return None
+        else:
             return None
-        version = _unpack(held)
         return version if version.number <= self.number and version.columns is not False else None
 
     def changes_in(self, space: bytes) -> list[SpaceChanges]:

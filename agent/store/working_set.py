@@ -10,6 +10,7 @@ from typing import Any
 from agent.boards.rules.base import Buckets, EntryKey, ReadSet
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, row_of
 from agent.crdt.fingerprint import fingerprint_of
+from agent.crdt.group import GROUP_KINDS
 from agent.crdt.own_counter import (
     NO_COUNTER,
     STORED,
@@ -34,6 +35,7 @@ from agent.store.lookup import (
     COUNTERS,
     GROUPS,
     OWN_COUNTERS,
+    OWN_COUNTERS_AND_CELL,
     TOTALS,
     above,
     cell_in,
@@ -61,7 +63,7 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     )
     sources = _Sources(view, runs)
     rest = ReadSet(
-        counters=_load_counters(sources, reads, loaded),
+        counters=_load_counters(sources, reads, loaded) if reads.counters else {},
         keys=_load_new_keys(sources, index, reads, loaded),
     )
     complete = _load_totals(sources, loaded) if reads.totals else []
@@ -93,9 +95,7 @@ def _load_counters(
 ) -> dict[Column, set[bytes]]:
     """Read the counters that are in one version or only in the tables; returns the others."""
     rest: dict[Column, set[bytes]] = {}
-    names: list[bytes] = []
-    targets: list[tuple[bytes, bytes, str, dict[bytes, OwnCounter]]] = []
-    probes: list[tuple[int, bytearray]] = []
+    in_tables: list[tuple[Column, int, set[bytes]]] = []
     for column, members in reads.counters.items():
         space, own = column
         run, layers = sources[space]
@@ -109,14 +109,46 @@ def _load_counters(
                     counters[member] = counter
                 else:
                     rest.setdefault(column, set()).add(member)
-        if run is not None:
-            names += stored
-            targets += repeat((space, own, own.hex().upper(), counters), len(stored))
-            probes += [(run, BLOB + member) for member in stored]
-    for at, (_, digits, major, minor, body, mark, total) in look_up(
-        sources.runs.db, OWN_COUNTERS, probes
-    ):
-        member, (space, own, own_digits, counters) = names[at], targets[at]
+        if run is not None and stored:
+            in_tables.append((column, run, stored))
+    if in_tables:
+        _load_stored_counters(sources, in_tables, loaded)
+    return rest
+
+
+def _load_stored_counters(
+    sources: _Sources, wanted: list[tuple[Column, int, set[bytes]]], loaded: WorkingSet
+) -> None:
+    """Read counters from the tables, given each column's run and members.
+
+    One wanted group cell per member is read with its counter, which saves a statement.
+    """
+    names: list[bytes] = []
+    targets: list[tuple[bytes, bytes, str, dict[bytes, OwnCounter], bytes]] = []
+    probes: list[tuple[object, ...]] = []
+    cells = loaded.cells
+    group_slots = {space: slot for space, _, slot in cells if slot[0] in GROUP_KINDS}
+    for column, run, members in wanted:
+        space, own = column
+        group_slot = group_slots.get(space, b"")
+        names += members
+        target = (space, own, own.hex().upper(), loaded.counters[column], group_slot)
+        targets += repeat(target, len(members))
+        if group_slots:
+            blob = BLOB + group_slot
+            probes += [(run, BLOB + member, blob) for member in members]
+        else:
+            probes += [(run, BLOB + member) for member in members]
+    statements = OWN_COUNTERS_AND_CELL if group_slots else OWN_COUNTERS
+    for at, columns in look_up(sources.runs.db, statements, probes):
+        member, (space, own, own_digits, counters, group_slot) = names[at], targets[at]
+        if group_slots:
+            major, minor, body, inc, seq, mark = columns[7:]
+            if mark is not None and (key := (space, member, group_slot)) in cells:
+                body = _check(space, member, group_slot, major, minor, body, mark)
+                cells[key] = row_of((space, member, group_slot, major, minor, body, inc, seq))
+            del columns[7:]
+        _, digits, major, minor, body, mark, total = columns
         if digits:
             slot = own if digits == own_digits else unhexlify(digits)
             _check(space, member, slot, major, minor, body, mark)
@@ -128,7 +160,6 @@ def _load_counters(
                 )
         if total is not None:
             counters[member] = _total_of((space, member), total)[:] + counters[member][4:]
-    return rest
 
 
 def _load_new_keys(
@@ -179,8 +210,7 @@ def _load_totals(sources: _Sources, loaded: WorkingSet) -> list[MemberKey]:
         _, slot, major, minor, body, inc, seq, mark, total = columns
         space, member = owner = stored[at]
         key = (space, member, slot := unhexlify(slot))
-        _check(space, member, slot, major, minor, body, mark)
-        body = unhexlify(body)
+        body = _check(space, member, slot, major, minor, body, mark)
         if total is None:  # then the member has no other cell that is tallied
             totals[owner] = contribution(slot[0], (major, minor, body))
         else:
@@ -222,7 +252,8 @@ def _load_cells(
         wanted += records[group]
         probes += [(run, BLOB + member, BLOB + slot) for _, member, slot in records[group]]
     for at, columns in look_up(runs.db, CELLS, probes):
-        cells[wanted[at]] = cell_in(wanted[at][:2], columns)
+        key = wanted[at]
+        cells[key] = cell_in(key[0], key[1], columns)
 
 
 def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) -> None:
@@ -243,7 +274,7 @@ def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) 
     grouped: dict[SlotGroup, dict[Key, Row | None]] = {}
     for at, columns in look_up(runs.db, GROUPS, probes):
         group = wanted[at][0]
-        row = cell_in(group[:2], columns)
+        row = cell_in(group[0], group[1], columns)
         grouped.setdefault(group, {})[row[:3]] = row
     for group in changed:
         for version in sources.view.versions_of(group):
@@ -274,8 +305,8 @@ def _candidates(
 
 def _check(
     space: bytes, member: bytes, slot: bytes, major: object, minor: object, body: str, mark: object
-) -> None:
-    """Raise DamagedCell unless a cell's columns, as looked up, match its fingerprint."""
+) -> bytes:
+    """Return a cell's decoded body; raise DamagedCell unless its columns match its fingerprint."""
     data = unhexlify(body) if body else b""
     if not (
         type(major) is int
@@ -283,6 +314,7 @@ def _check(
         and fingerprint_of(space, member, slot, major, minor, data) == mark
     ):
         raise DamagedCell((space, member, slot))
+    return data
 
 
 def _total_of(member: MemberKey, columns: Sequence[Any]) -> Total:
