@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
+from tallyring.answers import GroupSize
 from tallyring.redis.layout import Encoding, Row, error
 from tallyring.redis.shards import Part, Query, Shards, Target
 
@@ -87,6 +89,17 @@ class MergedRead:
         rows = self._merge([part for (part,) in results])
         self.total = len(rows)
         return self._ranked(rows, 0, 0)
+
+    async def groups(self, after: str, limit: int) -> list[GroupSize]:
+        """The next `limit` groups of the target's grouping by value, including empty ones."""
+        totals = Counter[tuple[str, str | None]]()
+        for part in await self._query(self._all, ("list", after, limit), limit):
+            for value, size, tier in part.sizes:
+                totals[value, tier] += size
+        return [
+            GroupSize(group=f"{self.target.group}:{value}", value=value, size=size, tier=tier)
+            for (value, tier), size in sorted(totals.items())[:limit]
+        ]
 
     async def _deep_page(self, offset: int, limit: int) -> list[Row]:
         for attempt in range(SEEK_ATTEMPTS):

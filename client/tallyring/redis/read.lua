@@ -1,9 +1,10 @@
 -- Runs queries on one shard of a window, atomically with its watermark and metadata.
+-- read_window.lua or read_group.lua is prepended, and defines `queries`.
 --
--- KEYS     watermark, window index, sorted set, metadata
--- ARGV[1]  JSON list of queries: a function name from `run`, then its arguments
--- Returns  JSON. Scores travel as text, because cjson keeps only 14 digits.
-local set = KEYS[3]
+-- KEYS     watermark, window index, sorted set, metadata; for a group, the group index's two keys
+-- ARGV[1]  JSON list of queries: a function name from `queries`, then its arguments
+-- Returns  JSON. A query's result is {rows, members ahead of the target, members with a better
+--          composite}. Scores travel as text, because cjson keeps only 14 digits.
 local reply = {
   watermark = redis.call('HMGET', KEYS[1], 'ring', 'region', 'code', 'tenure', 'as_of'),
 }
@@ -15,88 +16,9 @@ if not meta.b then
   reply.index = redis.call('GET', KEYS[2])
   return cjson.encode(reply)
 end
-local low = meta.order == 'low'
-local RANGE, RANK = low and 'ZRANGE' or 'ZREVRANGE', low and 'ZRANK' or 'ZREVRANK'
-
-local function rows(first, stop)
-  first = math.max(first, 0)
-  return stop > first and redis.call(RANGE, set, first, stop - 1, 'WITHSCORES') or {}
-end
-
-local function count_better(composite)
-  local bound = '(' .. composite
-  return redis.call('ZCOUNT', set, low and '-inf' or bound, low and bound or '+inf')
-end
-
--- Lua's `<` follows the server's locale; sorted sets compare bytes.
-local function is_less(a, b)
-  local i = 1
-  while i <= #a and a:byte(i) == b:byte(i) do
-    i = i + 1
-  end
-  return (a:byte(i) or -1) < (b:byte(i) or -1)
-end
-
--- Each returns {rows, members ahead of the target, members with a better composite}.
-local run = {}
-
-function run.page(offset, limit)
-  return {rows(offset, offset + limit), offset, 0}
-end
-
-function run.member(member, around)
-  local position = redis.call(RANK, set, member)
-  if not position then
-    return {{}, 0, 0}
-  end
-  local composite = redis.call('ZSCORE', set, member)
-  return {
-    around == 0 and {member, composite} or rows(position - around, position + around + 1),
-    position,
-    meta.ties == 'shared' and count_better(composite) or 0,
-  }
-end
-
--- Locates a row of any shard. It is encoded here because `b` and `epoch_ms` differ by shard.
-function run.locate(score, reached_ms, member, before, after)
-  local span, tie = 2 ^ meta.b, 0
-  if span > 1 then
-    tie = math.floor((reached_ms - meta.epoch_ms) / meta.tick_ms)
-    if (meta.ties == 'last') == low then
-      tie = span - 1 - tie
-    end
-  end
-  local clamped = math.max(0, math.min(tie, span - 1))
-  local composite = string.format('%.0f', score * span + clamped)
-  local better = count_better(composite)
-  local first, stop = better, better + redis.call('ZCOUNT', set, composite, composite)
-  while first < stop do
-    local middle = math.floor((first + stop) / 2)
-    local other = redis.call(RANGE, set, middle, middle)[1]
-    local less = clamped < tie or (clamped == tie and is_less(other, member))
-    if other ~= member and less == low then
-      first = middle + 1
-    else
-      stop = middle
-    end
-  end
-  return {rows(first - before, first + after), first, better}
-end
-
-function run.among(members)
-  local ranked = {}
-  for _, member in ipairs(members) do
-    local composite = redis.call('ZSCORE', set, member)
-    if composite then
-      ranked[#ranked + 1] = member
-      ranked[#ranked + 1] = composite
-    end
-  end
-  return {ranked, 0, 0}
-end
-
-reply.meta, reply.total, reply.results = meta, redis.call('ZCARD', set), {}
-for i, query in ipairs(cjson.decode(ARGV[1])) do
+reply.meta, reply.results = meta, {}
+local run = queries(meta, reply)
+for i, query in ipairs(run and cjson.decode(ARGV[1]) or {}) do
   reply.results[i] = run[query[1]](unpack(query, 2))
 end
 return cjson.encode(reply)

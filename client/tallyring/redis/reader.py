@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Self, TypeVar
 
-from tallyring.answers import Among, Page, Rank, RankedEntry
-from tallyring.blocking import Blocking, waits
+from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
+from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TooStale, UnknownWindow
 from tallyring.redis.bands import band_of
@@ -26,6 +26,7 @@ T = TypeVar("T")
 
 TIMEOUT_S = 5.0
 PAGE_MAX, AROUND_MAX, AMONG_MAX, NAME_BYTES_MAX = 1_000, 100, 5_000, 256  # as in the HTTP API
+GROUPS_PAGE = 250  # per script call
 OFFSET_MAX = 2**32  # the capacity of a sorted set
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # A missing counter is 0 only if the complete set of counters does not list it.
@@ -140,6 +141,24 @@ class AsyncReader:
         entries = [replace(entry, band=None) for entry in entries]  # these ranks are relative
         return Among(entries=entries, missing=[n for n in names if n not in ranked], **fields)
 
+    async def groups(
+        self, board: str, grouping: str, *, window: str | None = None
+    ) -> AsyncGenerator[GroupSize]:
+        """Yield the groups of a grouping with their sizes, in the order of their values."""
+        _check_name("grouping", grouping)
+        if ":" in grouping:
+            raise error("malformed", 400, f"grouping: expected a name, got {grouping!r}")
+        after = ""
+        while True:
+            query = partial(MergedRead.groups, after=after, limit=GROUPS_PAGE)
+            _, read, page = await self._run(board, window, grouping, query)
+            for group in page:
+                if group.size:
+                    yield group
+            if len(page) < GROUPS_PAGE:
+                return
+            window, after = read.target.window, page[-1].value
+
     async def counter(self, name: str) -> int:
         """A counter's value; 0 if it was never written."""
         _check_name("name", name)
@@ -178,6 +197,30 @@ class AsyncReader:
                 pass  # the cached index may be the cause
         return await attempt(await self._discovery.load(board))
 
+    async def _run(
+        self,
+        board: str,
+        window: str | None,
+        group: str | None,
+        query: Callable[[MergedRead], Awaitable[T]],
+    ) -> tuple[BoardIndex, MergedRead, T]:
+        """Resolve a window and run a query on its shards."""
+        cached = self._discovery.cached(board)
+
+        async def attempt(index: BoardIndex) -> tuple[BoardIndex, MergedRead, T]:
+            name = index.default if window is None else window
+            target = Target(index.topology, board, index.resolve(name, self._now_ms()), group)
+            read = MergedRead(self._shards, target)
+            result = await query(read)
+            # A named window without keys is empty, but only a fresh index proves that it exists.
+            is_named = name in index.open or name != target.window
+            if read.encoding is None and (not is_named or index is cached):
+                hint = f"its windows: {', '.join(index.open)}"
+                raise error("unknown_window", 404, f"Redis has no {target}", hint=hint)
+            return index, read, result
+
+        return await self._with_index(board, attempt)
+
     async def _read(
         self,
         board: str,
@@ -187,21 +230,7 @@ class AsyncReader:
         group: str | None = None,
     ) -> tuple[BoardIndex, list[RankedEntry], dict[str, Any]]:
         """Run a query. Returns the index, the entries and the fields common to all reads."""
-        cached = self._discovery.cached(board)
-
-        async def attempt(index: BoardIndex) -> tuple[BoardIndex, MergedRead, Ranking]:
-            name = index.default if window is None else window
-            target = Target(index.topology, board, index.resolve(name, self._now_ms()), group)
-            read = MergedRead(self._shards, target)
-            ranking = await query(read)
-            # A named window without keys is empty, but only a fresh index proves that it exists.
-            is_named = name in index.open or name != target.window
-            if read.encoding is None and (not is_named or index is cached):
-                hint = f"its windows: {', '.join(index.open)}"
-                raise error("unknown_window", 404, f"Redis has no {target}", hint=hint)
-            return index, read, ranking
-
-        index, read, ranking = await self._with_index(board, attempt)
+        index, read, ranking = await self._run(board, window, group, query)
         as_of, oldest_ms = _freshness(*[part.as_of for part in read.parts.values()])
         bands = (index.group_bands or {}).get(group.partition(":")[0]) if group else index.bands
         entries = [
@@ -247,6 +276,7 @@ class Reader(Blocking[AsyncReader]):
     top = waits(AsyncReader.top)
     rank = waits(AsyncReader.rank)
     among = waits(AsyncReader.among)
+    groups = iterates(AsyncReader.groups)
     counter = waits(AsyncReader.counter)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from importlib.resources import files
 from typing import Any, NamedTuple, TypeAlias
@@ -20,8 +21,10 @@ from tallyring.redis.layout import (
     window_keys,
 )
 
-SCRIPT = files("tallyring.redis").joinpath("read.lua").read_text()
-GROUP_SCRIPT = files("tallyring.redis").joinpath("read_group.lua").read_text()
+SCRIPT, GROUP_SCRIPT = (
+    "".join(files("tallyring.redis").joinpath(name).read_text() for name in (queries, "read.lua"))
+    for queries in ("read_window.lua", "read_group.lua")
+)
 BATCH_ROWS = 256  # Redis serves no other client during a script call
 
 Query: TypeAlias = tuple[object, ...]
@@ -49,6 +52,7 @@ class Part(NamedTuple):
     ahead: int
     better: int
     group: str | None = None
+    sizes: Iterable[tuple[str, int, str | None]] = ()
 
 
 @dataclass(slots=True)
@@ -123,7 +127,7 @@ def _parts(target: Target, reply: dict[str, Any], count: int) -> list[Part]:
         raise error("rebuilding", 503, f"Redis has lost {target}")
     encoding, as_of = Encoding(meta, in_group=in_group), meta.get("as_of", as_of)
     parts = []
-    for flat, ahead, better, *group in reply["results"]:
+    for flat, ahead, better, *about_groups in reply["results"]:
         rows = [encoding.row(flat[i], flat[i + 1]) for i in range(0, len(flat), 2)]
-        parts.append(Part(encoding, total, as_of, rows, ahead, better, *group))
+        parts.append(Part(encoding, total, as_of, rows, ahead, better, *about_groups))
     return parts

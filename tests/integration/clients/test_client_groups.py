@@ -1,11 +1,12 @@
 """Groups in the Python client, the direct reader and the CLI, on a ring with two shards."""
 
+import asyncio
 from random import Random
 
 import pytest
 import pytest_asyncio
 from tallyring import AsyncClient, Entry, Malformed, NotRanked
-from tallyring.redis import AsyncReader
+from tallyring.redis import AsyncReader, Reader
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
@@ -75,6 +76,39 @@ async def test_the_direct_reader_agrees_with_the_api(ring, options):
             row async for page in game.pages(board, group="country:B", limit=40) for row in page
         ]
         assert len(paged) == sizes["B"]
+
+
+async def test_the_direct_reader_lists_groups_like_the_api(ring, monkeypatch):
+    monkeypatch.setattr("tallyring.redis.reader.GROUPS_PAGE", 3)
+    values = ["a", "a/b", "a:b", "ab", "b", "é", "\uffff", "😀", "z" * 64]
+    async with AsyncClient(ring["eu"].url) as game, AsyncReader(ring["eu"].redis_url) as reader:
+        await game.define("listed", rule="mean", min_entries=2, groups=[*GROUPS, {"name": "c"}])
+        members = [(value, f"m{n}-{k}") for n, value in enumerate(values) for k in range(n + 1)]
+        entries = [
+            Entry("listed", member, add=1, groups={"country": value, "league": "x/y"})
+            for value, member in members * 2
+        ]
+        unranked = [Entry("listed", f"u{n}", add=1, groups={"country": f"0{n}"}) for n in range(4)]
+        await game.send_later(*entries, *unranked)
+        await game.flush()
+        await settled(ring)
+        listed = {}
+        for grouping in ("country", "league", "c"):
+            listed[grouping] = [each async for each in reader.groups("listed", grouping)]
+            assert listed[grouping] == [each async for each in game.groups("listed", grouping)]
+        for grouping in ("clan", "country:a", ""):
+            with pytest.raises(Malformed):
+                await anext(reader.groups("listed", grouping))
+    assert [(each.value, each.size) for each in listed["country"]] == sorted(
+        (value, n + 1) for n, value in enumerate(values)
+    )
+    assert {each.tier for each in listed["league"]} == {"x/y"}
+
+    def list_synchronously():
+        with Reader(ring["eu"].redis_url) as blocking:
+            return list(blocking.groups("listed", "league"))
+
+    assert await asyncio.to_thread(list_synchronously) == listed["league"]
 
 
 async def test_the_cli_defines_writes_imports_and_reads_groups(ring, tmp_path):
