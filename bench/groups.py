@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from array import array
 from collections.abc import AsyncIterator, Iterator
@@ -61,12 +62,15 @@ async def groups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     members = scale.population
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
-        agents, redis_bytes = dict[str, LocalAgent](), dict[str, float]()
+        agents = dict[str, LocalAgent]()
         for number, (name, variant) in enumerate(VARIANTS.items()):
             definition = {"rule": "sum", "windows": [SEASON], "groups": variant.groupings}
             ring = await workload.start_ring(stack, folder / str(number), ("bench",), definition)
             agents[name] = ring["bench"]
-            redis_bytes[name] = await _fill(agents[name], variant, members) / members
+        filled = await asyncio.gather(
+            *(_fill(agents[name], variant, members) for name, variant in VARIANTS.items())
+        )
+        redis_bytes = {name: size / members for name, size in zip(VARIANTS, filled, strict=True)}
         for name in [*VARIANTS][1:]:
             added = (redis_bytes[name] - redis_bytes[PLAIN],)
             yield Figure(f"added Redis memory, {name}", "B/score", added, Aim(150, at_least=False))
