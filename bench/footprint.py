@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import sqlite3
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
+import msgpack
+import msgspec
 from redis.asyncio import Redis
 
 from agent.boards.final_rows import CHUNK_ROWS, pack_chunk, ranked_rows
-from bench import requests, workload
+from agent.crdt.group import division_name
+from agent.store.final_index import IndexBuilder, store_entries
+from agent.store.finals import Held
+from agent.store.schema import DERIVED
+from bench import profiles, requests, workload
 from bench.figures import Figure
 from bench.load import Clients, Load
 from bench.scale import Scale
@@ -22,28 +30,40 @@ PLAYERS_MAX = 100_000
 WINDOWS = 3  # in workload.DEFINITION
 BATCH = 1_000
 SHARDS = 8
+DIVISIONS = {"name": "league", "size": 30}  # needs more memory and disk than a few large groups
+FINAL_ROWS = 30_000
+
+
+class _Scores(NamedTuple):
+    """The costs of one score."""
+
+    redis_bytes: float
+    disk_bytes: float
+    update_us: float
 
 
 async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure bytes per score, key and final row, and CPU time per rank update and read."""
+    """Measure bytes per score, key, profile and final row, and CPU time per update and read."""
     players = min(scale.population, PLAYERS_MAX)
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
         ring, redis = await _populated(stack, folder / "one", players, 1)
-        scores = players * WINDOWS
-        memory = (await redis.info("memory"))["used_memory"]
-        yield Figure("Redis memory per score", "bytes", (memory / scores,))
-        unkeyed_bytes = await _database_bytes(ring)
-        yield Figure("disk per score and writing region", "bytes", (unkeyed_bytes / scores,))
-
-        before_s, load = await _cpu_s(redis), workload.match_results(players, seed=1)
-        driven = await clients.drive(load.at(ring["bench"].port, 5 * scale.seconds))
-        await workload.drain(ring["bench"])
-        keys = driven.requests * workload.BATCH
-        update_us = (await _cpu_s(redis) - before_s) * 1e6 / keys / WINDOWS
-        yield Figure("Redis CPU per rank update", "µs", (update_us,))
-        key_bytes = (await _database_bytes(ring) - unkeyed_bytes) / keys
+        plain, key_bytes = await _score_costs(ring, redis, clients, players, scale)
+        yield Figure("Redis memory per score", "bytes", (plain.redis_bytes,))
+        yield Figure("disk per score and writing region", "bytes", (plain.disk_bytes,))
+        yield Figure("Redis CPU per rank update", "µs", (plain.update_us,))
         yield Figure("disk per idempotency key", "bytes", (key_bytes,))
+
+        async with AsyncExitStack() as inner:
+            other = await _populated(inner, folder / "grouped", players, 1, is_grouped=True)
+            grouped, _ = await _score_costs(*other, clients, players, scale)
+            memory, disk, update_us = (a - b for a, b in zip(grouped, plain, strict=True))
+            yield Figure("Redis memory per score and grouping", "bytes", (memory,))
+            yield Figure("disk per score and grouping", "bytes", (disk,))
+            yield Figure("Redis CPU per rank update and grouping", "µs", (update_us,))
+            memory, disk = await _profile_overhead(*other, players)
+            yield Figure("Redis memory per profile, besides its JSON", "bytes", (memory,))
+            yield Figure("disk per profile, besides its JSON", "bytes", (disk,))
 
         single = await _read_us(ring, redis, clients, players, scale)
         ring, redis = await _populated(stack, folder / "many", players, SHARDS)
@@ -52,20 +72,52 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         yield Figure(f"{name} CPU per rank read", "µs", (one,))
         extra_us = max(0.0, many - one) / (SHARDS - 1)
         yield Figure(f"{name} CPU per rank read and additional shard", "µs", (extra_us,))
-    yield Figure("disk per row of final standings", "bytes", (_final_row_bytes(),))
+    (row, index), with_groups = _final_bytes(is_grouped=False), _final_bytes(is_grouped=True)
+    yield Figure("disk per row of final standings", "bytes", (row,))
+    yield Figure("index per row of final standings", "bytes", (index,))
+    added = sum(with_groups) - row - index
+    yield Figure("disk per row of final standings and grouping, with its index", "bytes", (added,))
+
+
+async def _score_costs(
+    ring: LocalRing, redis: Redis, clients: Clients, players: int, scale: Scale
+) -> tuple[_Scores, float]:
+    """Return the costs of a score, and the disk bytes of an idempotency key."""
+    scores, memory = players * WINDOWS, await _memory_bytes(redis)
+    unkeyed_bytes = await _database_bytes(ring)
+    before_s, load = await _cpu_s(redis), workload.match_results(players, seed=1)
+    driven = await clients.drive(load.at(ring["bench"].port, 5 * scale.seconds))
+    await workload.drain(ring["bench"])
+    keys = driven.requests * workload.BATCH
+    update_us = (await _cpu_s(redis) - before_s) * 1e6 / keys / WINDOWS
+    key_bytes = (await _database_bytes(ring) - unkeyed_bytes) / keys
+    return _Scores(memory / scores, unkeyed_bytes / scores, update_us), key_bytes
+
+
+async def _profile_overhead(ring: LocalRing, redis: Redis, players: int) -> tuple[float, float]:
+    """Return the bytes that a profile needs in Redis and on disk, minus those of its JSON."""
+    disk, memory = await _database_bytes(ring), await _memory_bytes(redis)
+    await profiles.name_all(ring["bench"], players)
+    await workload.drain(ring["bench"])
+    text = sum(len(msgspec.json.encode(profiles.profile_of(n))) for n in range(players))
+    memory, disk = await _memory_bytes(redis) - memory, await _database_bytes(ring) - disk
+    return (memory - text) / players, (disk - text) / players
 
 
 async def _populated(
-    stack: AsyncExitStack, folder: Path, players: int, shards: int
+    stack: AsyncExitStack, folder: Path, players: int, shards: int, *, is_grouped: bool = False
 ) -> tuple[LocalRing, Redis]:
+    definition = workload.DEFINITION | {"groups": [DIVISIONS] if is_grouped else []}
+    groups = {DIVISIONS["name"]: "bronze"} if is_grouped else {}
     ring = await workload.start_ring(
-        stack, folder, ("bench",), settings={"ring": {"shards": shards}}
+        stack, folder, ("bench",), definition, settings={"ring": {"shards": shards}}
     )
     url = f"{ring['bench'].url}/v1/boards/{workload.BOARD}/entries"
     numbers = Random(0).sample(range(players), players)
     for start in range(0, players, BATCH):
         entries = [
-            {"member": requests.member(n), "add": n + 1} for n in numbers[start : start + BATCH]
+            {"member": requests.member(n), "add": n + 1, "groups": groups}
+            for n in numbers[start : start + BATCH]
         ]
         await workload.call(url, "POST", {"entries": entries})
     await workload.drain(ring["bench"])
@@ -79,6 +131,10 @@ async def _database_bytes(ring: LocalRing) -> int:
     size = sum(path.stat().st_size for path in ring["bench"].databases)
     await ring.start("bench", workload.START_S)
     return size
+
+
+async def _memory_bytes(redis: Redis) -> int:
+    return int((await redis.info("memory"))["used_memory"])
 
 
 async def _cpu_s(redis: Redis) -> float:
@@ -100,14 +156,25 @@ async def _read_us(
     return usage_of(pid).per(reads, before).main_s * 1e6, redis_s * 1e6 / reads
 
 
-def _final_row_bytes() -> float:
+def _final_bytes(*, is_grouped: bool) -> tuple[float, float]:
+    """Return the bytes per row of a copy of final standings, and of its index."""
     random, now_ms = Random(0), time.time_ns() // 1_000_000
-    standings = [
-        (
-            score,
-            now_ms - random.randrange(86_400_000),
-            requests.member(random.randrange(10**7)).encode(),
-        )
-        for score in range(CHUNK_ROWS, 0, -1)
-    ]
-    return len(pack_chunk(ranked_rows(standings, b"space", b"key", shared=False))) / CHUNK_ROWS
+    inc, standings = random.getrandbits(60), []
+    for score, seat in zip(
+        range(FINAL_ROWS, 0, -1), random.sample(range(FINAL_ROWS), FINAL_ROWS), strict=True
+    ):
+        division = division_name(b"bronze", inc, seat // 30 + 1).decode()
+        member = requests.member(random.randrange(10**7)).encode()
+        groups = msgpack.packb({DIVISIONS["name"]: division}) if is_grouped else None
+        standings.append((score, now_ms - random.randrange(86_400_000), member, groups))
+    copy = Held(random.randbytes(32), random.randbytes(32), FINAL_ROWS)
+    rows, index = [*ranked_rows(standings, copy.space, b"key", shared=False)], IndexBuilder(copy)
+    chunks = [pack_chunk(rows[at : at + CHUNK_ROWS]) for at in range(0, FINAL_ROWS, CHUNK_ROWS)]
+    index.add(rows)
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(f"CREATE TABLE finals (space, hash); {DERIVED}")
+        db.execute("INSERT INTO finals VALUES (?, ?)", copy[:2])
+        empty_bytes = len(db.serialize())
+        store_entries(db, copy, [*index.entries()], 0)
+        index_bytes = len(db.serialize()) - empty_bytes
+    return sum(map(len, chunks)) / FINAL_ROWS, index_bytes / FINAL_ROWS

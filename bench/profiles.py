@@ -35,7 +35,8 @@ async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     offset_max = min(OFFSET_MAX, scale.population - max(LIMITS))
     with Clients() as clients:
         async with filled_region(folder, scale.population, 1) as agent:
-            await _name_all(agent, scale.population)
+            await name_all(agent, scale.population)
+            await until_included([agent], time.time_ns() // 1_000_000, BOARD)
             for limit in LIMITS:
                 rates: dict[str, list[float]] = {"": [], "&profiles=true": []}
                 for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
@@ -47,16 +48,18 @@ async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 yield Figure(name, "pages/s", named, Aim(0.7), {"without": plain}, "without")
 
 
-async def _name_all(agent: LocalAgent, members: int) -> None:
+def profile_of(number: int) -> dict[str, object]:
+    """A member's name and avatar URL."""
+    avatar = f"https://example.com/avatars/{number}.png"
+    return {"name": f"Player {number}", "data": {"avatar": avatar}}
+
+
+async def name_all(agent: LocalAgent, members: int) -> None:
+    """Give every member a profile."""
     async with aiohttp.ClientSession(raise_for_status=True) as session:
         for first in range(0, members, BATCH):
             rows = [
-                {
-                    "member": requests.member(number),
-                    "name": f"Player {number}",
-                    "data": {"avatar": f"https://example.com/avatars/{number}.png"},
-                }
+                {"member": requests.member(number), **profile_of(number)}
                 for number in range(first, min(first + BATCH, members))
             ]
             await (await session.post(f"{agent.url}/v1/profiles", json={"profiles": rows})).read()
-    await until_included([agent], time.time_ns() // 1_000_000, BOARD)

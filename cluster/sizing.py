@@ -22,7 +22,6 @@ SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
-GROUP_BYTES = 150  # the Redis budget per score and grouping; `python -m bench groups` checks it
 
 STEP_S, SIMULATED_S = 0.005, 30.0
 
@@ -32,6 +31,7 @@ class UnitCosts:
     """Measured costs. bench/unit_costs.py names the figure behind each field.
 
     result_us, read_us: under a game's mix of small requests. A read includes one top-100 page.
+    group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 
     result_us: float
@@ -43,6 +43,13 @@ class UnitCosts:
     score_bytes: float
     key_bytes: float
     final_bytes: float
+    final_index_bytes: float
+    group_rank_bytes: float
+    group_score_bytes: float
+    group_final_bytes: float
+    group_update_us: float
+    profile_redis_bytes: float
+    profile_disk_bytes: float
     redis_update_us: float
     read_us: float
     read_shard_us: float
@@ -72,6 +79,8 @@ class Workload:
     history_days: int = 365
     key_hours: float = 1.0
     facts_max: int = 50_000_000
+    profiles: int = 0
+    profile_bytes: int = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +89,7 @@ class Size:
 
     results_a_s: peak results per second, in all regions together.
     reads_per_s: peak rank reads per second, in this region.
-    disk_bytes: scores, live keys and `finals_bytes`.
+    disk_bytes: scores, live keys, profiles and `finals_bytes`, which includes their indexes.
     direct_reads: game servers must read ranks from Redis, since the agents cannot serve them all.
     busy: utilization at the peak, by resource.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
@@ -125,9 +134,8 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     whole_days, rest_s = divmod(key_lifetime_s, DAY_S)
     live_keys = load.players * load.matches * (whole_days + min(1.0, PEAK * rest_s / DAY_S))
     # The benchmark counts each result in three windows. Fewer are not assumed to be cheaper.
-    # A grouping adds a cell and an index update per score, which costs about as much as the score.
-    cells = 1 + load.groupings
-    work_per_s = results_per_s * max(1.0, load.boards / 3) * cells
+    # A grouping adds a cell per score, which costs at most as much as the score.
+    work_per_s = results_per_s * max(1.0, load.boards / 3) * (1 + load.groupings)
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
     for direct_reads, shards in product((False, True), SHARD_COUNTS):
         read_us = 0.0 if direct_reads else costs.read_us + (shards - 1) * costs.read_shard_us
@@ -139,11 +147,15 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
 
     redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
-    update_us = load.boards * costs.redis_update_us * cells
+    update_us = load.boards * (costs.redis_update_us + load.groupings * costs.group_update_us)
     redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
-    rank_bytes = costs.rank_bytes + load.groupings * GROUP_BYTES
-    redis_bytes = rank_bytes * (scores + largest_window)  # with room for one rebuild
+    rank_bytes = costs.rank_bytes + load.groupings * costs.group_rank_bytes
+    score_bytes = costs.score_bytes + load.groupings * costs.group_score_bytes
+    profiles_in_redis = load.profiles * (load.profile_bytes + costs.profile_redis_bytes)
+    profiles_on_disk = load.profiles * (load.profile_bytes + costs.profile_disk_bytes)
+    rebuilt_bytes = max(rank_bytes * largest_window, profiles_in_redis)  # room for one rebuild
+    redis_bytes = rank_bytes * scores + profiles_in_redis + rebuilt_bytes
     usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
     redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
     agents_bytes = shards * costs.agent_mib * 2**20 + live_keys * KEY_INDEX_BYTES
@@ -155,7 +167,10 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
             (redis_bytes + agents_bytes) / usable_bytes,
         )
     )
-    finals_bytes, spare_keys = final_rows * costs.final_bytes, shards * load.facts_max - live_keys
+    finals_bytes = final_rows * (
+        costs.final_bytes + costs.final_index_bytes + load.groupings * costs.group_final_bytes
+    )
+    spare_keys = shards * load.facts_max - live_keys
     return Size(
         results_a_s=results_per_s,
         reads_per_s=reads_per_s,
@@ -165,7 +180,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
         disk_bytes=round(
-            scores * cells * costs.score_bytes + live_keys * costs.key_bytes + finals_bytes
+            scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk + finals_bytes
         ),
         finals_bytes=round(finals_bytes),
         written_bytes_per_s=round(written),
@@ -173,8 +188,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         outage_at_mean_s=round(spare_keys / results_per_s * PEAK),
         outage_disk_bytes=round(spare_keys * costs.key_bytes),
         outage_disk_bytes_per_day=round(
-            load.players * load.matches * costs.key_bytes
-            + scores_per_day * cells * costs.score_bytes
+            load.players * load.matches * costs.key_bytes + scores_per_day * score_bytes
         ),
         direct_reads=direct_reads,
         busy={

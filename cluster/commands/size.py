@@ -60,6 +60,10 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     "Separate boards, such as game modes, that each player appears on.",
 )
 @_option("groupings", click.IntRange(0, 4), "Groupings per board, such as country and league.")
+@click.option(
+    "--profiles", type=Number(), help="Stored profiles, including those of inactive players."
+)
+@_option("profile_bytes", click.IntRange(1, 10_000), "Mean size of a profile as JSON.")
 @_option("reads", click.FloatRange(0), "Exact rank reads per player per day.")
 @_option("days", click.IntRange(1), "Daily windows retained, including the current one.")
 @_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")
@@ -73,7 +77,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     help="Redis memory per sorted set member, if it differs from the benchmark's.",
 )
 @json_option
-def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
+def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload: Any) -> None:
     """Estimate the shards, machines and memory needed per region.
 
     See docs/operations/sizing.md for the assumptions.
@@ -81,7 +85,7 @@ def size(rank_bytes: int | None, as_json: bool, **workload: Any) -> None:
     costs = measured_costs()
     costs = replace(costs, rank_bytes=rank_bytes or costs.rank_bytes)
     try:
-        found = size_of(Workload(**workload), costs)
+        found = size_of(Workload(**workload, profiles=profiles or 0), costs)
     except ValueError as error:
         raise CommandError(str(error), "split the game into several rings") from None
     if as_json:

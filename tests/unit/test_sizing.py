@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import fields, replace
 
 import pytest
@@ -47,9 +48,36 @@ def test_cpu_covers_writes_and_reads():
 def test_storage_covers_retention_boards_and_final_standings():
     one = size_of(Workload(25_000_000), COSTS)
     assert one.redis_bytes == 87 * 10**9
-    assert one.finals_bytes == 25_000_000 * (365 + 2 * 52 + 4 * 4)
+    assert one.finals_bytes == 25_000_000 * (365 + 2 * 52 + 4 * 4) * 2  # rows and index
     two = size_of(Workload(25_000_000, modes=2), COSTS)
     assert (two.redis_bytes, two.finals_bytes) == (162 * 10**9, 2 * one.finals_bytes)
+
+
+def test_groupings_add_memory_disk_and_redis_cpu():
+    costs = replace(
+        COSTS, group_rank_bytes=130, group_score_bytes=90, group_final_bytes=7, group_update_us=10
+    )
+    load = Workload(864_000, boards=1, days=2, history_days=3, reads=0)  # 1,000 results/s
+    plain, grouped = size_of(load, costs), size_of(replace(load, groupings=2), costs)
+    assert grouped.redis_bytes - plain.redis_bytes == 2 * 130 * 864_000 * (2 + 1)
+    assert grouped.finals_bytes - plain.finals_bytes == 2 * 7 * 864_000 * 3
+    assert grouped.disk_bytes - plain.disk_bytes == 2 * (90 * 2 + 7 * 3) * 864_000
+    assert grouped.busy["Redis"] - plain.busy["Redis"] == pytest.approx(2 * 10 * 1_000 / 1e6)
+
+
+@pytest.mark.parametrize(("profiles", "more_rebuild_room"), [(100, 0), (10_000, 1_480_000)])
+def test_profiles_add_memory_and_disk(profiles, more_rebuild_room):
+    costs = replace(COSTS, profile_redis_bytes=60, profile_disk_bytes=80)
+    load = Workload(1_000, boards=1)  # rebuilding its window needs 120,000 bytes
+    plain, named = size_of(load, costs), size_of(replace(load, profiles=profiles), costs)
+    assert named.redis_bytes - plain.redis_bytes == profiles * 160 + more_rebuild_room
+    assert named.disk_bytes - plain.disk_bytes == profiles * 180
+
+
+def test_the_command_takes_profiles():
+    result = CliRunner().invoke(size, "--players=1M --profiles=3M --profile-bytes=500 --json")
+    expected = size_of(Workload(10**6, profiles=3 * 10**6, profile_bytes=500), measured_costs())
+    assert json.loads(result.output)["redis_bytes"] == expected.redis_bytes
 
 
 def test_redis_memory_per_member_can_be_overridden():
