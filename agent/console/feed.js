@@ -3,7 +3,7 @@ import { get, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
 import { html, useEffect, useRef } from "./html.js";
 import { ProblemBox, Table, Time } from "./parts.js";
-import { boardLink, number, windowWords } from "./words.js";
+import { boardLink, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const PAGE = 200;
@@ -61,7 +61,7 @@ function Newest({ board, boards }) {
   const columns = [
     ["board", (final) => final.board, "name"],
     ["window", window],
-    ["members", (final) => number(final.members), "number"],
+    ["size", (final) => plural(final.members, "member"), "number"],
     ["status", status, "block"],
     ["certified", (final) => html`<${Time} at=${final.certified_at} />`, "optional"],
     ["ID", ({ id }) => html`<code>${id}</code>`, "optional"],

@@ -203,7 +203,10 @@ async def test_the_feed_lists_revisions_newest_first(tmp_path, page):  # noqa: F
         await page.goto(f"{api.url}/#/finals")
         rows = page.locator("tbody tr")
         await expect(rows).to_have_text(
-            [re.compile(f"2current revision 1.*{revised}"), re.compile(f"1replaced.*{first}")]
+            [
+                re.compile(f"2 memberscurrent revision 1.*{revised}"),
+                re.compile(f"1 memberreplaced.*{first}"),
+            ]
         )
         await rows.get_by_role("link").click()  # only the current version is a link
         await expect(page.get_by_text("Final standings of 2 players")).to_be_visible()
