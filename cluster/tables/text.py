@@ -1,7 +1,7 @@
 """Keeps text intact in CSV cells. A leading apostrophe marks a cell as literal text.
 
 A spreadsheet that is set to another separator ignores quotes in the middle of what it takes for a
-cell, so a formula after any common separator gets an apostrophe too. agent/console/paging.js writes
+cell, so a formula after any common separator gets an apostrophe too. agent/console/csv.js writes
 the same format.
 """
 
