@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import repeat
 
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
@@ -312,7 +313,7 @@ def read_standings(
 ) -> list[Standing | None]:
     """The standings of members in a window that is not computed."""
     rule = placed.board.scoring
-    keys = [(placed.space, member) for member in members]
+    keys = [*zip(repeat(placed.space), members)]
     if isinstance(rule, Register) and _current_board(snapshot, placed).has_adjusted_registers:
         return _read_adjusted(snapshot, rule, keys)
     if rule.register is not None:
@@ -321,7 +322,7 @@ def read_standings(
         stored = (values.get((*key, slot)) for key in keys)
         return [None if value is None else rule.standing_in(value) for value in stored]
     totals = snapshot.totals_of(keys)
-    return [rule.standing(totals.get(key)) for key in keys]
+    return [*map(rule.standing, map(totals.get, keys))]
 
 
 def _current_board(snapshot: SqliteSnapshot, placed: BoardWindow) -> Board:

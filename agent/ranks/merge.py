@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from typing import NamedTuple
+
+import msgspec
 
 Row = tuple[int, bytes, int]
 """Composite, member and shard."""
 
 
-class Slice(NamedTuple):
+class Slice(msgspec.Struct):
     """Consecutive rows of one set, best first.
 
     first: the position of the first row. better: how many rows have a better composite than it.
@@ -30,9 +31,13 @@ class Merged:
 
     def __init__(self, slices: Sequence[Slice], *, low: bool) -> None:
         self._slices, self._low = slices, low
-        self._ascending = sorted([row for each in slices for row in each.rows])
+        self._ascending: list[Row] = []
+        self.first = 0
+        for each in slices:
+            self._ascending += each.rows
+            self.first += each.first
+        self._ascending.sort()
         self.rows = self._ascending if low else self._ascending[::-1]
-        self.first = sum([each.first for each in slices])
 
     def locate(self, composite: int, member: bytes) -> tuple[int, int]:
         """The index range of a row; empty if it does not exist."""
@@ -52,7 +57,7 @@ class Merged:
 
     def _count_better(self, composite: int) -> int:
         sign, count = 1 if self._low else -1, 0
-        for first, better, rows in self._slices:
+        for first, better, rows in map(msgspec.structs.astuple, self._slices):
             if rows and rows[0][0] == composite:
                 count += better
             else:

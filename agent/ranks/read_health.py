@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import structlog
 from redis.exceptions import RedisError
@@ -16,7 +16,6 @@ from redis.exceptions import RedisError
 from agent.errors import Refused, Unavailable
 from agent.ranks.client import explain
 
-Result = TypeVar("Result")
 RETRY_S = 0.5
 FAILURES_MIN = 6  # consecutive retries; a shorter interruption is not reported
 
@@ -37,14 +36,10 @@ class ReadHealth:
         self._failed: asyncio.Queue[Callable[[], Awaitable[object]]] = asyncio.Queue(1)
         self.error: str | None = None
 
-    async def watch(self, read: Callable[[], Awaitable[Result]]) -> Result:
-        """Run a read. If it fails, `run` may repeat it."""
-        try:
-            return await read()
-        except (RedisError, OSError, Unavailable):
-            if self._failed.empty():
-                self._failed.put_nowait(read)
-            raise
+    def failed(self, read: Callable[[], Awaitable[object]]) -> None:
+        """Note a read that has failed, which `run` may repeat."""
+        if self._failed.empty():
+            self._failed.put_nowait(read)
 
     async def run(self) -> NoReturn:
         """Repeat failed reads, one at a time, until cancelled."""

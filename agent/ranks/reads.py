@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import repeat
 from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from agent.boards.catalog import BoardWindow
 from agent.config import Config
@@ -47,6 +50,9 @@ class Ranked(NamedTuple):
     reached_ms: int | None
     clamped: bool
     composite: int
+
+
+_ranked_of: Callable[[tuple[Any, ...]], Ranked] = partial(tuple.__new__, Ranked)  # no Python call
 
 
 class View(NamedTuple):
@@ -141,10 +147,10 @@ class Ranks:
         step = Step("around", NO_SHARD, cursor.member, above, below)
         return await self.run(placed, step.at(cursor.composite, placed.encoding))
 
-    async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
+    def member(self, placed: BoardWindow, member: str, neighbors: int) -> Awaitable[View]:
         """A member, with up to `neighbors` others on each side. `member` is not empty."""
         kind = "around" if neighbors else "rank"
-        return await self.run(placed, self._member_step(kind, member, neighbors))
+        return self.run(placed, self._member_step(kind, member, neighbors))
 
     async def about(self, placed: BoardWindow, member: str) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
@@ -246,7 +252,7 @@ class Ranks:
         for index, parts in zip(anchored, second.results, strict=True):
             first.results[index] += parts
         total = sum(max(each.size, second.sets[shard].size) for shard, each in first.sets.items())
-        return first._replace(total=total, as_of=least_as_of(first.as_of, second.as_of))
+        return replace(first, total=total, as_of=least_as_of(first.as_of, second.as_of))
 
 
 def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], int]]:
@@ -279,7 +285,7 @@ def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
     composite = reading.composite(step.home, parts[0][0])
     if step.kind != "around":
         ahead = parts[0][1] if len(parts) == 1 else sum(part[1] for part in parts)
-        row = _ranked(reading, ahead + 1, (composite, step.subject, step.home))
+        (row,) = _ranked(reading, [ahead + 1], [(composite, step.subject, step.home)])
         return View((row,), reading.total, reading.lsn, reading.as_of, ahead, row)
     merged = _merge(reading, [each for part in parts for each in part[2]])
     anchor, following = merged.locate(composite, step.subject)
@@ -296,9 +302,8 @@ _WHOLE = Decoder(_view, _anchored)
 def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
     slices = []
     for shard, first, better, flat in parts:
-        pairs = zip(flat[::2], flat[1::2], strict=True)
-        rows = [(reading.composite(shard, stored), member, shard) for member, stored in pairs]
-        slices.append(Slice(first, better, rows))
+        rows = zip(reading.composites(shard, flat[1::2]), flat[::2], repeat(shard))
+        slices.append(Slice(first, better, [*rows]))
     return Merged(slices, low=reading.declared.low)
 
 
@@ -306,14 +311,17 @@ def _page(
     reading: Reading, merged: Merged, start: int, end: int, member_at: int | None = None
 ) -> View:
     ranks = merged.ranks(start, end, shared=reading.declared.ties == "shared")
-    entries = tuple(map(_ranked, repeat(reading), ranks, merged.rows[start:end]))
+    entries = _ranked(reading, ranks, merged.rows[start:end])
     member = None if member_at is None else entries[member_at - start]
     return View(entries, reading.total, reading.lsn, reading.as_of, merged.first + start, member)
 
 
-def _ranked(reading: Reading, rank: int, row: Row) -> Ranked:
-    composite, member, shard = row
-    stored, score = reading.sets[shard].encoding, reading.declared.score_of(composite)
-    reached_ms = stored.reached_ms_of(stored.recode(composite, reading.declared))
-    clamped = abs(score) >= stored.score_limit
-    return Ranked(rank, member.decode(errors="replace"), score, reached_ms, clamped, composite)
+def _ranked(reading: Reading, ranks: Sequence[int], rows: Sequence[Row]) -> tuple[Ranked, ...]:
+    declared, entries = reading.declared, []
+    for rank, (composite, member, shard) in zip(ranks, rows, strict=True):
+        stored, score = reading.sets[shard].encoding, composite >> declared.b
+        in_set = composite if stored.b == declared.b else stored.recode(composite, declared)
+        name, clamped = member.decode(errors="replace"), abs(score) >= stored.score_limit
+        reached_ms = stored.reached_ms_of(in_set)
+        entries.append(_ranked_of((rank, name, score, reached_ms, clamped, composite)))
+    return tuple(entries)

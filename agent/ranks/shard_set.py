@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 import msgpack
+import msgspec
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
@@ -36,8 +37,7 @@ class Progress(NamedTuple):
         return other is not None and self.lsn < other.lsn and other.log in (None, self.log)
 
 
-@dataclass(slots=True)
-class ShardSet:
+class ShardSet(msgspec.Struct):
     """One shard's sorted set: its size, what it includes, and how its scores are stored.
 
     populated: whether the meta says that the set has members; None if it does not say.

@@ -7,12 +7,14 @@ pipeline per node. So does a cluster node behind a plain URL, which a CROSSSLOT 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial, reduce
-from typing import Any, NamedTuple, Protocol
+from functools import lru_cache, partial
+from itertools import repeat
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 import msgpack
+import msgspec
 from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
@@ -60,7 +62,7 @@ class Step(NamedTuple):
         return Step(*self[:5], *divmod(composite, 1 << encoding.b))
 
 
-class Reading(NamedTuple):
+class Reading(msgspec.Struct):
     """The parts that each step returned, and the sets they came from. `lsn` is this shard's.
 
     is_split: each shard was read separately, so a member was located only in its own shard.
@@ -74,9 +76,16 @@ class Reading(NamedTuple):
     as_of: Mapping[str, int | None]
     is_split: bool
 
-    def composite(self, shard: int, stored: bytes) -> int:
-        """Convert a Redis score, which may have an exponent, to the window's declared encoding."""
-        return self.declared.recode(int(float(stored)), self.sets[shard].encoding)
+    def composites(self, shard: int, scores: Iterable[bytes]) -> Iterator[int]:
+        """Convert Redis scores, which may have exponents, to the window's declared encoding."""
+        composites, stored = map(int, map(float, scores)), self.sets[shard].encoding
+        if stored.b == self.declared.b:
+            return composites
+        return map(self.declared.recode, composites, repeat(stored))
+
+    def composite(self, shard: int, score: bytes) -> int:
+        """As `composites`, for one score."""
+        return next(self.composites(shard, (score,)))
 
 
 class Projection(Protocol):
@@ -94,12 +103,6 @@ class Projection(Protocol):
 
     async def is_evicted(self, window: tuple[str, str], lsn: int) -> bool:
         """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
-
-
-class _Fetched(NamedTuple):
-    sets: dict[int, ShardSet]
-    results: list[list[Any]]
-    is_split: bool
 
 
 AskOwner = Callable[[BoardWindow, int], Awaitable[tuple[int, int]]]
@@ -154,17 +157,14 @@ class SortedSets:
             Unavailable: `rank_store_down`, `rebuilding`, or `busy` if a shard's process is needed
                 and unreachable.
         """
-        fetch = partial(self._fetch_current, placed, steps, shards, split)
         for _ in range(TRIES_MAX):
             try:
-                sets, results, is_split = await self.health.watch(fetch)
-            except (RedisError, OSError) as error:
-                raise _down() from error
-            if await self._is_complete(placed, sets):
-                total = sum([each.size for each in sets.values()])
-                as_of = reduce(least_as_of, [each.as_of for each in sets.values()])
-                lsn = sets[self.own].progress.lsn
-                return Reading(results, sets, placed.encoding, total, lsn, as_of, is_split)
+                reading = await self._fetch_current(placed, steps, shards, split)
+            except (RedisError, OSError, Unavailable) as error:
+                self._fail(error, partial(self._fetch_current, placed, steps, shards, split))
+            sets = reading.sets
+            if all(map(_is_filled, sets.values())) or await self._is_complete(placed, sets):
+                return reading
         raise rebuilding(f"{_name(placed)} is being rebuilt")
 
     def require_newest(self) -> None:
@@ -189,14 +189,25 @@ class SortedSets:
             return await client.hashes([Keys(shard).watermark])
 
         try:
-            (fields,) = await self.health.watch(fetch)
-        except (RedisError, OSError) as error:
-            raise _down() from error
+            (fields,) = await fetch()
+        except (RedisError, OSError, Unavailable) as error:
+            self._fail(error, fetch)
         watermark = watermark_in(fields)
         if watermark is None or not watermark.covers(stamp):
             return False
         self._raise_floor(shard, Progress.of(watermark))
         return True
+
+    def _fail(self, error: Exception, read: Callable[[], Awaitable[object]]) -> NoReturn:
+        """Have a failed read repeated in the background, and raise the client's error."""
+        self.health.failed(read)
+        if isinstance(error, Unavailable):
+            raise error
+        raise Unavailable(
+            "rank_store_down",
+            "Redis is unavailable",  # the cause and the address appear only in the log
+            hint="writes are still accepted; ranks resume when Redis recovers",
+        ) from error
 
     def _raise_floor(self, shard: int, progress: Progress) -> None:
         if not progress.is_behind(self._floors.get(shard)):
@@ -204,24 +215,24 @@ class SortedSets:
 
     async def _fetch_current(
         self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
-    ) -> _Fetched:
+    ) -> Reading:
         """Fetch from a recent replica or the primary, reconnecting if the primary is stale."""
         if self._replica is not None:
             with suppress(RedisError, OSError, Unavailable):
-                fetched = await self._fetch(self._replica, placed, steps, shards, split)
-                if self._is_recent(fetched.sets):
-                    return fetched
+                reading = await self._fetch(self._replica, placed, steps, shards, split)
+                if self._is_recent(reading.sets):
+                    return reading
         for _ in range(TRIES_MAX):
             known = self._projector.watermark
             floors = {**self._floors, self.own: Progress.of(known) if known else None}
-            fetched = await self._fetch(self._client, placed, steps, shards, split)
-            sets = fetched.sets
+            reading = await self._fetch(self._client, placed, steps, shards, split)
+            sets = reading.sets
             stale = [each for each in shards if sets[each].progress.is_behind(floors.get(each))]
             if not stale:
                 for shard in shards:
                     if shard != self.own:
                         self._raise_floor(shard, sets[shard].progress)
-                return fetched
+                return reading
             self._client.renewal.demand()
             for shard in stale:
                 if shard != self.own:
@@ -247,25 +258,24 @@ class SortedSets:
         steps: Sequence[Step],
         shards: Sequence[int],
         split: bool,
-    ) -> _Fetched:
+    ) -> Reading:
         """Fetch in one call where possible, and otherwise in one call per shard."""
-        sets: dict[int, ShardSet] = {}
-
-        def decode(shards: Sequence[int], reply: bytes) -> list[list[Any]]:
-            heads, results = msgpack.unpackb(reply, raw=True)
-            for shard, head in zip(shards, heads, strict=True):
-                sets[shard] = shard_set_in(placed, self.owners[shard], *head)
-            return results  # type: ignore[no-any-return]
-
         if len(shards) == 1 or not (split or self._must_split):
             try:
                 reply = await RANKS.call(client, *_call(placed, steps, shards))
-                return _Fetched(sets, decode(shards, reply), is_split=False)
+                heads, results = msgpack.unpackb(reply, raw=True)
+                return self._reading(placed, zip(shards, heads, strict=True), results, False)
             except ResponseError as error:
                 if not is_cross_slot(error):
                     raise
                 self._must_split = True
-        # A step that looks something up in its home shard is sent only there.
+        return await self._fetch_split(client, placed, steps, shards)
+
+    async def _fetch_split(
+        self, client: RankClient, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]
+    ) -> Reading:
+        """Make one call per shard. A step that looks up a member is sent only to its shard."""
+        heads: list[tuple[int, Any]] = []
         indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
@@ -275,7 +285,9 @@ class SortedSets:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
             calls = [_call(placed, [steps[i] for i in chosen[each]], [each]) for each in local]
             for shard, reply in zip(local, await RANKS.call_many(node, calls), strict=True):
-                for index, part in zip(chosen[shard], decode([shard], reply), strict=True):
+                (head,), parts = msgpack.unpackb(reply, raw=True)
+                heads.append((shard, head))
+                for index, part in zip(chosen[shard], parts, strict=True):
                     results[index] += part
 
         if self._must_split:
@@ -283,7 +295,22 @@ class SortedSets:
         else:
             for shard in shards:  # not pipelined, so that Redis serves other clients in between
                 await fetch(client, [shard])
-        return _Fetched(sets, results, is_split=True)
+        return self._reading(placed, heads, results, True)
+
+    def _reading(
+        self,
+        placed: BoardWindow,
+        heads: Iterable[tuple[int, Any]],
+        results: list[list[Any]],
+        is_split: bool,
+    ) -> Reading:
+        sets, total, as_of = {}, 0, None
+        for shard, head in heads:
+            each = sets[shard] = shard_set_in(placed, self.owners[shard], *head)
+            total += each.size
+            as_of = each.as_of if as_of is None else least_as_of(as_of, each.as_of)
+        lsn = sets[self.own].progress.lsn
+        return Reading(results, sets, placed.encoding, total, lsn, as_of or {}, is_split)
 
     async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
@@ -342,9 +369,5 @@ def _name(placed: BoardWindow) -> str:
     return f"window {placed.window.id!r} of board {placed.board.name!r}"
 
 
-def _down() -> Unavailable:
-    return Unavailable(
-        "rank_store_down",
-        "Redis is unavailable",  # the cause and the address appear only in the log
-        hint="writes are still accepted; ranks resume when Redis recovers",
-    )
+def _is_filled(each: ShardSet) -> bool:
+    return each.size > 0 and not each.is_outdated
