@@ -302,8 +302,12 @@ def rfc3339(ms: int) -> str:
     A time outside of what entries may carry (a damaged or a newer agent's cell) clamps: it is
     shown, since it is never refused.
     """
-    seconds, rest = divmod(min(max(ms, TIME_MS_MIN), TIME_MS_MAX), 1_000)
-    return f"{_second(seconds)}.{rest:03}Z"
+    if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
+        ms = min(max(ms, TIME_MS_MIN), TIME_MS_MAX)
+    return _second(ms // 1_000) + _FRACTIONS[ms % 1_000]
+
+
+_FRACTIONS = [f".{ms:03}Z" for ms in range(1_000)]
 
 
 @lru_cache(4_096)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import reduce
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from agent.entry import rfc3339
 from agent.errors import Malformed, Unavailable
@@ -55,8 +55,8 @@ def least_fresh(parts: Sequence[Freshness]) -> Freshness:
 
 def lag_ms_of(as_of: Mapping[str, int | None], now_ms: int) -> int | None:
     """How far an answer that includes each region up to `as_of` is behind the oldest of them."""
-    known = [ms for ms in as_of.values() if ms is not None]
-    return max(0, now_ms - min(known)) if known and len(known) == len(as_of) else None
+    times: Collection[Any] = as_of.values()
+    return max(0, now_ms - min(times)) if times and None not in times else None
 
 
 def freshness_of(as_of: Mapping[str, int | None], now_ms: int) -> Freshness:
@@ -66,14 +66,14 @@ def freshness_of(as_of: Mapping[str, int | None], now_ms: int) -> Freshness:
 
 
 class FreshnessCache:
-    """Caches the freshness of answers within one millisecond."""
+    """Caches the formatted times of answers while they do not change."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._made_for: tuple[int, object, object] = (-1, None, None)
         self._made = Freshness({}, None)
-        self._shown_for: tuple[int, Mapping[str, int | None]] = (-1, {})
-        self._shown = Freshness({}, None)
+        self._shown_for: Mapping[str, int | None] = {}
+        self._shown: AsOf = {}
 
     def of(self, state: State) -> Freshness:
         """The freshness of an answer that was made from this agent's newest state."""
@@ -87,11 +87,9 @@ class FreshnessCache:
 
     def shown(self, as_of: Mapping[str, int | None]) -> Freshness:
         """The freshness of an answer that was read from Redis."""
-        now_ms = self._now_ms()
-        if self._shown_for[0] != now_ms or self._shown_for[1] != as_of:
-            self._shown = freshness_of(as_of, now_ms)
-            self._shown_for = (now_ms, as_of)
-        return self._shown
+        if self._shown_for != as_of:
+            self._shown_for, self._shown = as_of, freshness_of(as_of, 0).as_of
+        return Freshness(self._shown, lag_ms_of(as_of, self._now_ms()))
 
 
 _FORM = re.compile(r"(?:([0-9]{1,2}):)?([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})")

@@ -9,7 +9,8 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import islice
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any
 
 from agent.boards.bans import Ban, Bans, bans_in
@@ -419,19 +420,21 @@ class SqliteSnapshot(Tables):
         """
         totals: dict[MemberKey, Total] = {}
         keys = []
-        for key in dict.fromkeys(members):
-            if is_own(key[0]):
-                continue
-            version = self._view.total(key)
-            if version is None:
-                keys.append(key)
-            elif total := version.total:
-                totals[key] = total
+        for space, run in groupby(dict.fromkeys(members), itemgetter(0)):
+            layers = self._view.changes_in(space)
+            for key in () if is_own(space) else run:
+                for changes in layers:
+                    if key[1] in changes.members and (version := self._view.total(key)):
+                        if total := version.total:
+                            totals[key] = total
+                        break
+                else:
+                    keys.append(key)
         found: dict[MemberKey, Total | None] = {}
         for key, (_, kind, major, minor, kept) in look_up_members(self._runs, SCORES, keys):
             if kept is None:  # then the slot is all that counts
-                value = (major, minor, b"")
-                found[key] = contribution(kind, value) if is_value(value) else None
+                is_intact = type(major) is type(minor) is int
+                found[key] = contribution(kind, (major, minor, b"")) if is_intact else None
             else:
                 found[key] = intact_total(kept)
         if len(found) < len(keys):

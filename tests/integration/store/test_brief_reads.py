@@ -1,10 +1,12 @@
 """Brief reads block the event loop only briefly, however slow the disk is."""
 
 import asyncio
+import os
 import sqlite3
 import threading
 import time
 
+import psutil
 import pytest
 
 from agent.errors import StoreError
@@ -133,3 +135,56 @@ async def test_many_moderately_slow_reads_do_not_add_up_in_one_turn(api, monkeyp
 
     for _ in range(2):
         assert 1 <= await blocking_reads() <= 4
+
+
+async def lookup_thread(readers, action=lambda: None):
+    return await readers.read_briefly(lambda _: (action(), threading.current_thread())[1])
+
+
+@pytest.fixture
+def blocks(monkeypatch):
+    """The number of blocks that every thread reports as read; None if it is unknown."""
+    count = [0]
+    monkeypatch.setattr(brief_reader, "blocks_read", lambda: count[0])
+    for limit in ("WAIT_S", "TURN_S", "SLOW_S"):
+        monkeypatch.setattr(brief_reader, limit, 60.0)
+    monkeypatch.setattr(brief_reader, "CACHED_MIN", 3)
+    return count
+
+
+@pytest.mark.parametrize("cause", ["disk read", "slow lookup"])
+async def test_lookups_run_on_the_event_loop_only_while_they_are_cached(
+    api, blocks, monkeypatch, cause
+):
+    readers, loop = api.services.readers, threading.current_thread()
+
+    def miss():
+        if cause == "disk read":
+            blocks[0] += 8
+        else:
+            monkeypatch.setattr(brief_reader, "SLOW_S", 0.0)
+
+    for _ in range(2):
+        assert [await lookup_thread(readers) is loop for _ in range(5)] == [0, 0, 0, 1, 1]
+        await lookup_thread(readers, miss)
+        monkeypatch.setattr(brief_reader, "SLOW_S", 60.0)
+
+
+async def test_lookups_never_run_on_the_event_loop_if_disk_reads_are_not_reported(api, blocks):
+    blocks[0] = None
+    threads = {await lookup_thread(api.services.readers) for _ in range(5)}
+    assert threading.current_thread() not in threads
+
+
+def test_a_read_that_misses_the_page_cache_is_counted(tmp_path):
+    if brief_reader.blocks_read() is None:
+        pytest.skip("this system does not count disk reads per thread")
+    with (tmp_path / "file").open("w+b", buffering=0) as file:
+        file.write(os.urandom(2**16))
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        before, io_before = brief_reader.blocks_read(), psutil.Process().io_counters().read_bytes
+        os.pread(file.fileno(), 4096, 0)
+    if psutil.Process().io_counters().read_bytes == io_before:
+        pytest.skip("the temporary folder is not on a disk")
+    assert brief_reader.blocks_read() > before
