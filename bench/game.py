@@ -46,8 +46,8 @@ from cluster.local_ring.agent import LocalAgent
 AGENT, SERVICE = "agent", "postgresql service"
 KEYS_MAX = 200_000  # stored before the first round, one per player
 FIRST_RATE = 450  # results per second, divided by the number of regions
-SEARCH_ROUNDS, ROUNDS = 12, 3
-WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.5  # in multiples of `Scale.seconds`
+SEARCH_ROUNDS, ROUNDS, SERIAL_ROUNDS = 12, 3, 7
+WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.35  # in multiples of `Scale.seconds`
 RATE_AIM, MEDIAN_AIM = Aim(0.6), Aim(2, at_least=False)
 CPU_AIMS = {RANK: Aim(1.7, at_least=False), WRITE: Aim(1.5, at_least=False)}
 RESULT_COST = "agent CPU per result in the mix"
@@ -172,7 +172,7 @@ class _Turns:
         """Measure the CPU time of each kind of request on one connection."""
         for kind in (TOP, RANK, WRITE):
             load = Load(serial_requests, (kind, self.scale.mix_population), 1, again=False)
-            for turn in (WARM_UP / 2, *[SERIAL_TURN] * ROUNDS):
+            for turn in (WARM_UP / 2, *[SERIAL_TURN] * SERIAL_ROUNDS):
                 for system in self.systems:
                     self._switch_to(system)
                     before, seconds = system.cpu_us(), turn * self.scale.seconds

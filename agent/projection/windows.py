@@ -432,6 +432,7 @@ class MaterialisedWindows:
         """Add the steps that write these members; returns how many of them have a window."""
         sets: dict[str, tuple[MaterialisedWindow, list[bytes]]] = {}
         count, hides = 0, self.policy.hides
+        hides_any = bool(self.policy.bans or self.policy.erased)
         for space, run in groupby(members, attrgetter("space")):
             window = self._at(space, change)
             if window is None:
@@ -439,7 +440,7 @@ class MaterialisedWindows:
             name, keys = window.placed.board.name, self._sets_of(window)
             pairs: list[bytes] = []
             for row in self._indexed(window, keys, run, change):
-                if row.composite is None or hides(row.member, name):
+                if row.composite is None or (hides_any and hides(row.member, name)):
                     window.shrank = True
                     for key in keys:
                         change.remove(key, row.member)

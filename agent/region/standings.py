@@ -47,8 +47,9 @@ class Standings:
             return standings
         members = [ranked.member.encode(errors="replace") for ranked in shown]
         if self._shards.count == 1:
-            subject, alone = (0, placed.space), self._ranks.is_quiet
-            return await self._coalescer.ask(subject, (placed, members), alone=alone)
+            if self._ranks.is_quiet:  # no other request would share the lookup
+                return await self._read(placed, members)
+            return await self.here(placed, members)
         if len(shown) == 1:
             return await self._of_shard(placed, self._shards.of(shown[0].member), members)
         places: dict[int, list[int]] = {}
@@ -69,6 +70,9 @@ class Standings:
     ) -> Awaitable[_Standings]:
         return self._coalescer.ask((shard, placed.space), (placed, members))
 
+    def _read(self, placed: BoardWindow, members: Sequence[bytes]) -> Awaitable[_Standings]:
+        return self._readers.read_briefly(partial(read_standings, placed=placed, members=members))
+
     async def _ask(
         self, subject: tuple[int, bytes], requests: Sequence[_Request]
     ) -> list[_Standings]:
@@ -76,17 +80,13 @@ class Standings:
         shard, placed = subject[0], requests[-1][0]
         members = [*chain.from_iterable(map(itemgetter(1), requests))]
         if shard == self._shards.own:
-            standings = await self._readers.read_briefly(
-                partial(read_standings, placed=placed, members=members)
-            )
+            standings = await self._read(placed, members)
         else:
             try:
                 request = ShardMembers(*about(placed), members)
                 standings = await SHARD_STANDINGS.ask(self._shards, shard, request)
             except Unavailable:  # ranks are served anyway, with what Redis has
                 standings = [None] * len(members)
-        if len(requests) == 1:
-            return [standings]
         remaining = iter(standings)
         return [list(islice(remaining, len(names))) for _, names in requests]
 

@@ -22,6 +22,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from operator import is_not
 from typing import TypeVar
 
 import structlog
@@ -133,7 +134,7 @@ class Collector:
         self._damaged.update(commit.damaged)
         self.cutoff.committed(commit)
         watched = _watched(commit.state)
-        if any(now is not before for now, before in zip(watched, self._seen, strict=True)):
+        if any(map(is_not, watched, self._seen)):
             self._seen, self._changed = watched, True
             self._loop.wake()
 

@@ -20,6 +20,7 @@ from agent.store.sqlite import SqliteStore
 
 Result = TypeVar("Result")
 THREADS = 2  # gossip, projection and the API can each read at once; more only contend
+LOOKUP_CACHE_KIB = 32 * 1024  # of `read_briefly`: the inner pages of `cells`, or a small board
 FLUSH_QUIET_S = 1.0
 LOOKS_MAX = 60  # without a flush
 READS_MAX = 2 * THREADS  # begun at once: else results pile up where the event loop is busy
@@ -42,6 +43,7 @@ class Readers:
 
         self._threads = ThreadPoolExecutor(THREADS, "tallyring-reader", take_connection)
         self._brief = BriefReader()  # uses the last connection
+        self._connections[-1].execute(f"PRAGMA cache_size = -{LOOKUP_CACHE_KIB}")
         self._newest: SqliteSnapshot | None = None  # of `_look_up`
         self._reads = asyncio.Semaphore(READS_MAX)
         self._damage = ""

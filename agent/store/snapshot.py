@@ -37,6 +37,7 @@ from agent.replica.membership import Ring, unpack_retirement
 from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
 from agent.store.key_index import KeyIndex
 from agent.store.lookup import (
+    BLOB,
     CELLS,
     SCORES,
     TOTALS,
@@ -419,19 +420,22 @@ class SqliteSnapshot(Tables):
         turn.
         """
         totals: dict[MemberKey, Total] = {}
-        keys = []
-        for space, run in groupby(dict.fromkeys(members), itemgetter(0)):
-            layers = self._view.changes_in(space)
-            for key in () if is_own(space) else run:
+        keys, probes = [], []
+        for space, owners in groupby(dict.fromkeys(members), itemgetter(0)):
+            run, layers = self._runs.first(space), self._view.changes_in(space)
+            for key in () if is_own(space) else owners:
                 for changes in layers:
                     if key[1] in changes.members and (version := self._view.total(key)):
                         if total := version.total:
                             totals[key] = total
                         break
                 else:
-                    keys.append(key)
+                    if run is not None:
+                        keys.append(key)
+                        probes.append((run, BLOB + key[1]))
         found: dict[MemberKey, Total | None] = {}
-        for key, (_, kind, major, minor, kept) in look_up_members(self._runs, SCORES, keys):
+        for at, (_, kind, major, minor, kept) in look_up(self._db, SCORES, probes):
+            key = keys[at]
             if kept is None:  # then the slot is all that counts
                 is_intact = type(major) is type(minor) is int
                 found[key] = contribution(kind, (major, minor, b"")) if is_intact else None
