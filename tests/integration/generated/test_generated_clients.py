@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import json
 
 import pytest
 from tallyring import AsyncClient, TallyringError
@@ -11,13 +10,18 @@ from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.generated.toolchains import blocks, build_csharp, build_go, build_java, run
-from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
 TOKEN = "game"
 LAST_WEEK, THIS_WEEK = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
-SCREEN_GUIDE = fences(page("docs/guides/leaderboard-screen.md"))
-XP = json.loads(next(each.body for each in SCREEN_GUIDE if each.info == "http").partition("\n")[2])
+MOVES = [{"name": "promoted", "top": 2}, {"name": "relegated", "bottom": 2}]
+XP = {  # the board of docs/guides/leaderboard-screen.md
+    "rule": "sum",
+    "add": {"min": 0, "max": 500},
+    "windows": [{"name": "week"}],
+    "bands": [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}],
+    "groups": [{"name": "country"}, {"name": "league", "size": 10, "bands": MOVES}],
+}
 # Each language's check program makes the same calls and prints these lines.
 EXPECTED = """\
 define true 134217727
