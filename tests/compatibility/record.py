@@ -8,7 +8,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import cli_session, history, interface
+from tests.compatibility import cli_session, history, interface, outboxes
 from tests.compatibility.agent_process import RELEASES, Agent, wait_for
 
 
@@ -61,6 +61,7 @@ def main(name, source_tree):
     target, tree = RELEASES / name, Path(source_tree).resolve()
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir(parents=True)
+    outboxes.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
