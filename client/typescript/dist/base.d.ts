@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";
@@ -154,7 +154,14 @@ export class FileOutbox extends MemoryOutbox {
     async #rewrite() {
         const [fresh, rows] = [`${this.path}.new`, [...this.waiting]];
         const text = rows.length ? `${JSON.stringify(rows)}\n` : "";
-        await writeFile(fresh, text, { flush: true, mode: 0o600 });
+        const file = await open(fresh, "w", 0o600);
+        try {
+            await file.writeFile(text);
+            await file.sync(); // Node ignores the option `flush` before 20.10
+        }
+        finally {
+            await file.close();
+        }
         await rename(fresh, this.path);
         if (process.platform !== "win32") {
             const folder = await open(dirname(this.path));

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 import { CorrectionMethods } from "./corrections.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";

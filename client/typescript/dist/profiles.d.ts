@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 import { FinalMethods } from "./finals.js";
 import { type Rows } from "./importing.js";
 import type { After, Schemas } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /** Reads and writes of profiles. */
 import { nullIf } from "./base.js";
 import { FinalMethods } from "./finals.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;

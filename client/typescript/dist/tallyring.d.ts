@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 import { type Fetch } from "./http.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";

@@ -1,2 +1,2 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 export {};

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ddb81b17bf01ec69
+// Made by `make typescript` from 6f8035f0d462bd88
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";

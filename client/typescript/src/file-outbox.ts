@@ -161,7 +161,13 @@ export class FileOutbox extends MemoryOutbox {
   async #rewrite(): Promise<void> {
     const [fresh, rows] = [`${this.path}.new`, [...this.waiting]];
     const text = rows.length ? `${JSON.stringify(rows)}\n` : "";
-    await writeFile(fresh, text, { flush: true, mode: 0o600 });
+    const file = await open(fresh, "w", 0o600);
+    try {
+      await file.writeFile(text);
+      await file.sync(); // Node ignores the option `flush` before 20.10
+    } finally {
+      await file.close();
+    }
     await rename(fresh, this.path);
     if (process.platform !== "win32") {
       const folder = await open(dirname(this.path));

@@ -431,7 +431,7 @@ test("a file has one owner", async () => {
   const code = `const { parentPort, workerData: { module, file } } = require("node:worker_threads");
     import(module).then(({ FileOutbox }) => new FileOutbox(file).size())
       .then(() => "open", (error) => error.message).then((said) => parentPort.postMessage(said));`;
-  const workerData = { module: import.meta.resolve("tallyring-client/file-outbox"), file };
+  const workerData = { module: new URL("../dist/file-outbox.js", import.meta.url).href, file };
   const thread = new Worker(code, { eval: true, workerData });
   const said = await new Promise((says) => thread.once("message", says));
   assert.match(said, /needs an outbox of its own/);
