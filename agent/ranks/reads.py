@@ -101,7 +101,7 @@ _Subject = tuple[int, object, Decoder]  # the board's ID, the window, and the fa
 class Ranks:
     """Reads ranks from Redis. See `SortedSets` for the arguments and errors.
 
-    is_quiet: the last batch had only one read, so waiting for more would only add latency.
+    batch_size: of the last batch. After one of a single read, the next does not wait for more.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class Ranks:
         self.sets = SortedSets(config, client, readers, projector, replica)
         self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
         self._coalescer = Coalescer(self._answer, QUERIES_MAX)
-        self.is_quiet = True
+        self.batch_size = 1
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
         """At most `limit` members after the best `offset`, best first."""
@@ -209,12 +209,12 @@ class Ranks:
         """Run a step together with the concurrent ones of its window and decoder."""
         # The waiting requests keep the board alive, so its ID identifies the definition.
         subject = id(placed.board), placed.window, decoder or _WHOLE
-        return self._coalescer.ask(subject, (placed, step), alone=self.is_quiet)
+        return self._coalescer.ask(subject, (placed, step), alone=self.batch_size == 1)
 
     def _answer(
         self, subject: _Subject, requests: Sequence[tuple[BoardWindow, Step]]
     ) -> Awaitable[list[View]]:
-        self.is_quiet = len(requests) == 1
+        self.batch_size = len(requests)
         return self._views(requests[0][0], [step for _, step in requests], subject[2])
 
     async def _views(

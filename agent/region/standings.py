@@ -15,7 +15,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
-from agent.ranks.coalesce import Coalescer
+from agent.ranks.coalesce import LINGER_REQUESTS_MIN, Coalescer
 from agent.ranks.reads import Ranked, Ranks
 from agent.region.merged_ranks import ShardMembers, about
 from agent.region.shard_client import ShardCall, Shards
@@ -47,7 +47,7 @@ class Standings:
             return standings
         members = [ranked.member.encode(errors="replace") for ranked in shown]
         if self._shards.count == 1:
-            if self._ranks.is_quiet:  # no other request would share the lookup
+            if self._ranks.batch_size < LINGER_REQUESTS_MIN:  # sharing would save little
                 return await self._read(placed, members)
             return await self.here(placed, members)
         if len(shown) == 1:
