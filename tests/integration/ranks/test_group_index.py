@@ -115,7 +115,7 @@ async def test_concurrent_group_reads_are_batched_like_plain_reads(agent):
         ]:
             reads = [source.member(placed, f"m{n}", 0) for source in sources for n in range(6)]
             assert [view.member.rank for view in await asyncio.gather(*reads)] == ranks
-            assert not agent.ranks.is_quiet  # otherwise each read gets its details alone
+            assert agent.ranks.batch_size > 1  # otherwise each read gets its details alone
 
 
 async def test_a_backfill_of_several_chunks_includes_concurrent_changes(agent):
