@@ -19,6 +19,8 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import msgspec
+
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored
@@ -329,7 +331,8 @@ def _known(result: WorkingSet | Key) -> WorkingSet | Key:
     """A result without the cells that do not exist: of a group the store may name deleted ones."""
     if not isinstance(result, WorkingSet):
         return result
-    return replace(result, cells={key: row for key, row in result.cells.items() if row is not None})
+    cells = {key: row for key, row in result.cells.items() if row is not None}
+    return msgspec.structs.replace(result, cells=cells)
 
 
 def _result(load: Callable[..., WorkingSet], *keys: Any) -> WorkingSet | Key:
