@@ -24,10 +24,9 @@ import structlog
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.finals import FINAL_KINDS, Final, Step, rewards_in
+from agent.boards.finals import Final, Step, rewards_in
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
-from agent.crdt.space import MARKS_SPACE
 from agent.errors import TallyringError
 from agent.finals.changes import FinalChanges
 from agent.finals.copies import Copies, Fetch
@@ -182,19 +181,16 @@ class Certifier:
         """Called after each commit: updates sums, and wakes the loop where marks have changed."""
         follow(self._pending, commit)
         if commit.mended:
-            self.changes.reset()
             self._all = self._late_due = True
             self._loop.wake()
         for outcome in commit.outcomes:
             for space in outcome.late:
                 self._look_again(space)
                 self._late_due = True
-            for row in outcome.rows if MARKS_SPACE in outcome.spaces else ():
-                if row[0] == MARKS_SPACE and row[2][0] in FINAL_KINDS:
-                    self._look_again(row[1])
-                    self.changes.add(row[1])
-                    self._shard_conflicts.discard(row[1])
-                    self._late_due |= row[2][0] == Kind.OVERRIDE
+        for mark in self.changes.committed(commit):
+            self._look_again(mark.member)
+            self._shard_conflicts.discard(mark.member)
+            self._late_due |= mark.slot[0] == Kind.OVERRIDE
         watched = _watched(commit.state)
         if any(map(is_not, watched, self._seen)):
             self._seen = watched

@@ -5,6 +5,11 @@ from __future__ import annotations
 import secrets
 from typing import TypeAlias
 
+from agent.boards.finals import FINAL_KINDS
+from agent.crdt.cell import Row
+from agent.crdt.space import MARKS_SPACE
+from agent.store.committer import Commit
+
 TRACKED_MAX = 20_000
 
 Revision: TypeAlias = tuple[int, int]
@@ -19,17 +24,31 @@ class FinalChanges:
     """
 
     def __init__(self) -> None:
-        self.reset()
+        self._reset()
 
-    def reset(self) -> None:
+    def _reset(self) -> None:
         """Start a new epoch, in which anything may have changed."""
         self.revision: Revision = secrets.randbits(63), 0
         self._changed: dict[bytes, int] = {}
 
-    def add(self, space: bytes) -> None:
-        """Record a change."""
+    def committed(self, commit: Commit) -> list[Row]:
+        """Record the certification marks that a commit has changed, and return them."""
+        if commit.mended:
+            self._reset()
+        marks = [
+            row
+            for outcome in commit.outcomes
+            if MARKS_SPACE in outcome.spaces
+            for row in outcome.rows
+            if row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS
+        ]
+        for mark in marks:
+            self._add(mark.member)
+        return marks
+
+    def _add(self, space: bytes) -> None:
         if len(self._changed) >= TRACKED_MAX:
-            self.reset()
+            self._reset()
         epoch, counter = self.revision
         self.revision = epoch, counter + 1
         self._changed[space] = counter + 1

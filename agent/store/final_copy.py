@@ -7,7 +7,7 @@ from functools import cached_property
 
 import msgspec
 
-from agent.boards.final_rewards import Group, Rewards
+from agent.boards.final_rewards import Group, GroupPlace, Rewards
 from agent.boards.final_rows import CHUNK_ROWS, FinalRow, decode_row, origins_in, split_chunk
 from agent.store.final_index import Index
 from agent.store.finals import Held, chunk_of, rows_of
@@ -86,3 +86,10 @@ class CopyReader:
     def rank_in(self, group: Group, row: FinalRow) -> int:
         """A row's rank in its group. The first `rank - 1` rows are those that outrank it."""
         return 1 + self.index.count_before(group, row.rank - 1)
+
+    def places(self, row: FinalRow, rewards: Rewards) -> dict[str, GroupPlace]:
+        """A row's ranks in its groups, if this copy is the whole of the final standings."""
+        return {
+            group[0]: rewards.place(group, self.rank_in(group, row), self.index.size(group))
+            for group in (row.groups or {}).items()
+        }

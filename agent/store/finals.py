@@ -58,6 +58,15 @@ def final_in(snapshot: Snapshot, space: bytes) -> Final:
     return final_of(snapshot.slots_of(MARKS_SPACE, space))
 
 
+def certified_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple[bytes, int], int]:
+    """By window and version, the time of its first certificate."""
+    first_ms: dict[tuple[bytes, int], int] = {}
+    for space in spaces:
+        for (version, _), (at_ms, _) in final_in(snapshot, space).certificates.items():
+            first_ms[space, version] = min(at_ms, first_ms.get((space, version), at_ms))
+    return first_ms
+
+
 def held_of(snapshot: SqliteSnapshot, space: bytes) -> list[Held]:
     """The complete copies of a window."""
     return _held(snapshot, "WHERE space = ?", space)

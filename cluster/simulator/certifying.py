@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
 
+from agent.boards.final_rows import FinalRow
 from agent.boards.finals import Certificate, Step
 from agent.crdt.slot import Kind
 from agent.finals.copies import Fetched, copied_parts
@@ -54,6 +55,7 @@ class Mover:
         source: where chunks of finals are fetched.
         tell: told what was copied and frozen.
         unreachable: the agents that this one cannot reach.
+        on_copy: called with the space, hash and rows of each copy of a board with bands.
     """
 
     def __init__(
@@ -64,6 +66,7 @@ class Mover:
         tell: Told,
         seen: Counter[str],
         unreachable: Collection[str],
+        on_copy: Callable[[bytes, bytes, list[FinalRow]], None],
     ) -> None:
         self._agent = agent
         self._its = agent.certifying
@@ -72,6 +75,7 @@ class Mover:
         self._tell = tell
         self._seen = seen
         self._unreachable = unreachable
+        self._on_copy = on_copy
         self.problems: list[str] = []
 
     def move(self) -> bool:
@@ -145,6 +149,8 @@ class Mover:
         parts = [*copied_parts(copy, ordered, hash_, chunk_rows=CHUNK_ROWS, at_once=1)]
         if copy.window.definition.groups:
             self.problems += group_problems(self._agent, space, ordered.rows(copy.key), self._seen)
+        if copy.window.definition.bands:
+            self._on_copy(space, hash_, [*ordered.rows(copy.key)])
         ordered.close()
         self._tell("copied", space, hash_)
         for part in parts:

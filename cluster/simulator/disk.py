@@ -21,6 +21,7 @@ from agent.replica.exchange import NO_BOOT, Reading
 from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State
+from agent.store.final_feed import FeedEntry
 from agent.store.identity import Identity
 from agent.store.token import Token
 from cluster.simulator import plain
@@ -47,6 +48,7 @@ class Image:
     token: Token | None
     finals: Copies
     late: frozenset[tuple[bytes, bytes]]
+    feed: tuple[FeedEntry, ...]
     damaged: dict[Key, Row] = field(default_factory=dict)
     files: Files = field(default_factory=dict)  # see SqliteDisk
 
@@ -62,6 +64,7 @@ class Disk(MemoryStore):
     fails: what the next commit does: see events.Writes.
     own_rows, changed: what this agent wrote itself, and all changes, since they were last taken.
     damaged: the cells that were damaged in place, as they were.
+    feed: the entries of its feed of final standings, in order.
     last_clean: the image at the last clean end.
     problems: what commits did that no commit may do.
     """
@@ -77,6 +80,7 @@ class Disk(MemoryStore):
         self.own_rows: list[Row] = []
         self.changed: list[Row] = []
         self.damaged: dict[Key, Row] = {}
+        self.feed: tuple[FeedEntry, ...] = ()
         self.last_clean: Image | None = None
         self.problems: list[str] = []
         self._undo: deque[tuple[Image, bool]] = deque(maxlen=UNDO_MAX)
@@ -95,6 +99,7 @@ class Disk(MemoryStore):
             token=self.token,
             finals=_copied(self.finals),
             late=frozenset(self.late),
+            feed=self.feed,
             damaged=dict(self.damaged),
         )
 
@@ -106,7 +111,7 @@ class Disk(MemoryStore):
         self.flush()
         self.token = image.token
         self.finals, self.late = _copied(image.finals), set(image.late)
-        self.damaged = dict(image.damaged)
+        self.feed, self.damaged = image.feed, dict(image.damaged)
         self.changed.clear()  # of what is not here any more
         self._undo.clear()
 

@@ -212,6 +212,7 @@ class Ending:
             if place.agent is not None and not place.gone and world.settings.keeps:
                 keeping.keep(place.agent, 1_000, world.clock(place.index), world.seen)
                 world.certify(place.index, MOVES_MAX)
+                world.problems += world.finals.payouts.poll(place.agent)
                 world.changed(place.index)
 
     def _progress(self) -> list[object]:

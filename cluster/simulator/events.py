@@ -309,6 +309,20 @@ class Override:
 
 
 @dataclass(frozen=True, slots=True)
+class ReadFeed:
+    """A payout job reads one page of the feed of final standings, optionally of one board.
+
+    saves: false if the job crashes before it stores its cursor.
+    """
+
+    at: int
+    place: int
+    board: str | None
+    limit: int
+    saves: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Sketch:
     """A register of a sketch rises to a value."""
 
@@ -339,6 +353,7 @@ Event: TypeAlias = (
     | Contrary
     | Certify
     | Override
+    | ReadFeed
     | Sketch
 )
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgpack
 
@@ -32,6 +33,7 @@ from cluster.simulator.events import Override
 from cluster.simulator.final_rows import copy_problems, late_problems
 from cluster.simulator.history import show
 from cluster.simulator.keeping import ENTRY_KINDS
+from cluster.simulator.payouts import Payouts
 from cluster.simulator.place import Place
 
 NOTHING: Value = (-(2**63), 0, b"")
@@ -78,6 +80,7 @@ class Finals:
         self._void = False
         self._copy_problems: list[str] = []
         self._votes = Votes(seen)
+        self.payouts = Payouts(seen)
 
     # --- what agents do --------------------------------------------------------------------
 
@@ -105,7 +108,8 @@ class Finals:
 
         reached = {p.name for p in self._places if p.agent and not p.gone and not cut.get(p.index)}
         unreachable = set(agent.state.ring.names()) - reached - {agent.name}
-        mover = Mover(agent, now_ms, source, tell, self._seen, unreachable)
+        on_copy = partial(self.payouts.copied, agent)
+        mover = Mover(agent, now_ms, source, tell, self._seen, unreachable, on_copy)
         made = False
         for _ in range(moves):
             if not mover.move():
@@ -332,7 +336,7 @@ class Finals:
 
         least_ms: the time by the clock that is furthest behind: what is open there is not closed.
         """
-        problems: list[str] = []
+        problems = self.payouts.problems(agent)
         cells, members = agent.disk.values(), agent.state.ring.names()
         # Who was removed, and whose removal was lost with a disk, is waited for until an override.
         there = {p.name for p in self._places if p.agent and not p.gone}

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from agent.finals.changes import FinalChanges, Revision
 from agent.finals.steps import PendingWindow, follow
 from agent.store.committer import Commit
 
@@ -20,6 +21,7 @@ class Certifying:
     now_ms: the agent's clock, when it was last asked for a move.
     purged: the erased names, by their ids, that were looked for in the rows of finals.
     followed: the windows whose sums have changed since somebody compared them.
+    changes, feed_revision: of certificates, and up to where the feed has read them.
     """
 
     pending: dict[bytes, PendingWindow] = field(default_factory=dict)
@@ -28,9 +30,12 @@ class Certifying:
     now_ms: int = 0
     purged: set[bytes] = field(default_factory=set)
     followed: set[bytes] = field(default_factory=set)
+    changes: FinalChanges = field(default_factory=FinalChanges)
+    feed_revision: Revision | None = None
 
     def committed(self, commit: Commit) -> None:
-        """Called after each commit: updates sums."""
+        """Called after each commit: updates sums and `changes`."""
+        self.changes.committed(commit)
         follow(self.pending, commit)
         for outcome in commit.outcomes:
             self.followed |= outcome.late.keys() & self.pending.keys()

@@ -13,7 +13,7 @@ from random import Random
 from agent.boards.definition import Definition
 from agent.replica.exchange import ChunkLimits
 from cluster.simulator import events as ev
-from cluster.simulator import group_events, profile_events
+from cluster.simulator import group_events, profile_events, reward_events
 from cluster.simulator.entries import Entries
 from cluster.simulator.events import HOUR_MS, START_MS, Event
 from cluster.simulator.themes import (
@@ -141,7 +141,9 @@ def script_of(settings: Settings) -> list[Event]:
     """The script of a run, in the order of its times."""
     events = _Script(settings).draw()
     if settings.keeps and group_events.has_groups(settings.seed):
-        return group_events.with_groups(settings.seed, events)
+        events = group_events.with_groups(settings.seed, events)
+        if settings.theme in FINAL_THEMES:
+            events = reward_events.with_rewards(settings.seed, events, settings.agents)
     return events
 
 

@@ -140,6 +140,8 @@ class World:
             self.problems += adjust(agent, event, now_ms, self.corrections, self.seen)
         elif isinstance(event, ev.Rename):
             self.problems += self.profiles.rename(agent, event, now_ms)
+        elif isinstance(event, ev.ReadFeed):
+            self.problems += self.finals.payouts.read(agent, event)
         else:
             self._do(agent, event, now_ms)
         self.changed(event.place)

@@ -33,7 +33,7 @@ from agent.service.answers import answer_from
 from agent.service.dispatch import Context, Request, action, run_in
 from agent.service.finals.certificates import certificate_answer
 from agent.service.finals.copy_reads import read_copy, rewards_of
-from agent.service.finals.groups import MergedPlaces, places_in_copy
+from agent.service.finals.groups import MergedPlaces
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
 from agent.service.finals.merging import MergedFinal, find_merged
 from agent.service.finals.seeking import keys_at
@@ -166,7 +166,7 @@ def _row_line(
     if rewards is None:
         return line_of_row(row, number, score_format)
     band = rewards.band(row.rank, certificate.members) if is_whole else UNSET
-    places = places_in_copy(reader, row, rewards) if is_whole else unranked_places(row.groups)
+    places = reader.places(row, rewards) if is_whole else unranked_places(row.groups)
     return line_of_row(row, number, score_format, band, places if rewards.groups else UNSET)
 
 

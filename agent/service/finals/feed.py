@@ -33,7 +33,7 @@ from agent.service.finals.shards import (
 )
 from agent.service.services import Services
 from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
-from agent.store.finals import final_in
+from agent.store.finals import certified_versions
 from agent.store.snapshot import SqliteSnapshot
 
 WINDOWS_AT_ONCE = 100
@@ -123,12 +123,9 @@ async def _certified_since(services: Services, since: Revision | None) -> _Certi
     revision, changed = changes.revision, changes.since(since)
 
     def read(snapshot: SqliteSnapshot) -> list[tuple[_Version, int]]:
-        first_ms: dict[_Version, int] = {}
-        for space in snapshot.marked([Kind.CERTIFICATE]) if changed is None else changed:
-            for (number, _), (at_ms, _) in final_in(snapshot, space).certificates.items():
-                version = _Version(space, number)
-                first_ms[version] = min(at_ms, first_ms.get(version, at_ms))
-        return list(first_ms.items())
+        spaces = snapshot.marked([Kind.CERTIFICATE]) if changed is None else changed
+        versions = certified_versions(snapshot, spaces)
+        return [(_Version(*version), at_ms) for version, at_ms in versions.items()]
 
     return _Certified(revision, [] if changed == [] else await services.readers.read(read))
 

@@ -10,7 +10,6 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.final_order import GroupRanks
 from agent.boards.final_rewards import Group, GroupPlace, Rewards, group_of
-from agent.boards.final_rows import FinalRow
 from agent.boards.groupings import DIVISION_BYTES_MAX, value_bytes
 from agent.errors import Malformed
 from agent.region.shard_client import ShardCall
@@ -48,14 +47,6 @@ def requested_group(
         hint = f"a member's certified rank with group={name} returns its `group`"
         raise Malformed(f"expected {name}:VALUE", field="group", hint=hint)
     return name, value or None
-
-
-def places_in_copy(reader: CopyReader, row: FinalRow, rewards: Rewards) -> dict[str, GroupPlace]:
-    """A row's ranks in its groups, if this copy is the whole of the final standings."""
-    return {
-        group[0]: rewards.place(group, reader.rank_in(group, row), reader.index.size(group))
-        for group in (row.groups or {}).items()
-    }
 
 
 @SHARD_GROUP_COUNTS

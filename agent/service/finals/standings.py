@@ -29,7 +29,7 @@ from agent.service.finals.certificates import (
     pending_of,
 )
 from agent.service.finals.copy_reads import read_copy, rewards_of
-from agent.service.finals.groups import MergedPlaces, places_in_copy, requested_group
+from agent.service.finals.groups import MergedPlaces, requested_group
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version
 from agent.service.finals.merging import MergedFinal, find_merged
 from agent.service.finals.seeking import count_outranking, key_reader, keys_at, seek
@@ -241,9 +241,7 @@ async def _page(
                 entry.rank = reader.rank_in(group, row)
             elif rewards is not None and rewards.groups:
                 entry.groups = (
-                    places_in_copy(reader, row, rewards)
-                    if is_whole
-                    else unranked_places(row.groups)
+                    reader.places(row, rewards) if is_whole else unranked_places(row.groups)
                 )
             if rewards is not None and is_whole:
                 entry.band = rewards.band(entry.rank, total, None if group is None else group[0])

@@ -1,0 +1,181 @@
+"""Payout jobs that follow the feed of final standings through any agents, and their oracle.
+
+The feed, its cursors and the index of groups are the product's own, on tables in memory. The
+service that calls them is asynchronous and merges shards, so `_update_feed` stands in for it.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgpack
+import msgspec
+
+from agent.boards.final_rows import FinalRow, split_chunk
+from agent.crdt.slot import Kind
+from agent.finals.feed_cursor import parse_feed_cursor, read_feed
+from agent.store.final_copy import CopyReader
+from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
+from agent.store.final_index import IndexBuilder, store_entries
+from agent.store.finals import Held, certified_versions, final_in
+from agent.store.schema import DERIVED
+from agent.store.snapshot import SqliteSnapshot
+from cluster.expected_rewards import expected_rewards
+from cluster.simulator import plain
+from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.events import ReadFeed
+from cluster.simulator.final_rows import rows_on
+
+Version = tuple[bytes, int]
+"""A window's space, and a version of its final standings."""
+LAST_PAGE = 1_000
+
+
+class Payouts:
+    """The payout jobs of a run. Each is named by the board that it reads, or None."""
+
+    def __init__(self, seen: Counter[str]) -> None:
+        self._seen = seen
+        self._cursors: dict[str | None, tuple[str, str]] = {}  # with the agent that issued it
+        self._received: defaultdict[str | None, set[Version]] = defaultdict(set)
+        self._ids: dict[Version, bytes] = {}
+        self._expected: dict[tuple[bytes, bytes], list[dict[str, Any]]] = {}
+
+    def copied(
+        self, agent: SimulatedAgent, space: bytes, hash_: bytes, rows: list[FinalRow]
+    ) -> None:
+        """Note which bands and places the rows of a new copy must have, by the board as it is."""
+        placed = agent.state.catalog.placed(space)
+        assert placed is not None
+        ranks = {str(number): row.rank for number, row in enumerate(rows)}
+        groups = {str(number): row.groups or {} for number, row in enumerate(rows)}
+        expected = expected_rewards(msgspec.to_builtins(placed.definition), ranks, groups)
+        self._expected[space, hash_] = [*expected.values()]
+
+    def read(self, agent: SimulatedAgent, event: ReadFeed) -> list[str]:
+        """Play a `ReadFeed`; returns what is wrong with the page."""
+        if agent.closed:
+            return []
+        board, seen = event.board, self._seen
+        text, issuer = self._cursors.get(board, (None, agent.name))
+        with _tables() as db:
+            _update_feed(db, agent)
+            bodies, cursor = read_feed(db, parse_feed_cursor(text, board), board, event.limit)
+        problems, received = [], self._received[board].copy()
+        for id_, space, number in map(msgpack.unpackb, bodies):
+            version = space, number
+            seen["feed item repeated" if version in received else "feed item"] += 1
+            seen["revision in the feed"] += number > 0
+            received.add(version)
+            problems += self._id_problems(agent, version, id_)
+            problems += self._band_problems(agent, version)
+        seen["cursor used in another region"] += issuer != agent.name
+        if len(bodies) < event.limit:
+            skipped = _certified(agent, board) - received
+            problems += [
+                f"{agent.name}: the feed skipped {_text(each)}" for each in sorted(skipped)
+            ]
+        if event.saves:
+            self._cursors[board], self._received[board] = (cursor.text(board), agent.name), received
+        return problems
+
+    def poll(self, agent: SimulatedAgent) -> list[str]:
+        """While the ring heals, every job that has started reads one item at each agent in turn."""
+        reads = [ReadFeed(0, 0, board, 1, saves=True) for board in self._cursors]
+        return [problem for read in reads for problem in self.read(agent, read)]
+
+    def problems(self, agent: SimulatedAgent) -> list[str]:
+        """After healing, each job reads the rest at an agent, and all its versions are checked."""
+        problems = []
+        for board in self._cursors:
+            problems += self.read(agent, ReadFeed(0, 0, board, LAST_PAGE, saves=False))
+        for version in sorted(_certified(agent, None)) if self._cursors else ():
+            problems += self._band_problems(agent, version)
+        for id_, space, number in (msgpack.unpackb(entry.body) for entry in agent.disk.feed):
+            problems += self._id_problems(agent, (space, number), id_)
+        return problems
+
+    def _id_problems(self, agent: SimulatedAgent, version: Version, id_: bytes) -> list[str]:
+        is_equal = self._ids.setdefault(version, id_) == id_
+        return [] if is_equal else [f"{agent.name} lists {_text(version)} under another ID"]
+
+    def _band_problems(self, agent: SimulatedAgent, version: Version) -> list[str]:
+        space, number = version
+        certificate = final_in(agent.disk.snapshot(), space).certificate(number)
+        rows = None if certificate is None else rows_on(agent, space, certificate.hash)
+        if certificate is None or rows is None:
+            return []
+        served = _rewards_of(agent, Held(space, certificate.hash, len(rows)), rows)
+        expected = self._expected[space, certificate.hash]
+        self._seen["certified band checked"] += sum(bool(row.get("band")) for row in served)
+        if served != expected:
+            return [f"{agent.name}: {_text(version)} has the rewards {served}, not {expected}"]
+        return []
+
+
+@contextmanager
+def _tables() -> Iterator[sqlite3.Connection]:
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(f"CREATE TABLE finals (space, hash); {DERIVED}")
+        yield db
+
+
+def _update_feed(db: sqlite3.Connection, agent: SimulatedAgent) -> None:
+    """Load an agent's feed, and append what has been certified since its process last looked."""
+    process, snapshot = agent.certifying, agent.disk.snapshot()
+    append(db, agent.disk.feed)
+    changed = process.changes.since(process.feed_revision)
+    spaces = snapshot.marked([Kind.CERTIFICATE]) if changed is None else changed
+    versions = certified_versions(snapshot, spaces)
+    entries = [
+        FeedEntry(id_, _board_of(version[0]), msgpack.packb([id_, *version]))
+        for version in sorted(versions, key=lambda version: (versions[version], version))
+        if not is_listed(db, id_ := feed_id(*version))
+    ]
+    append(db, entries)
+    agent.disk.feed += tuple(entries)
+    process.feed_revision = process.changes.revision
+
+
+def _rewards_of(agent: SimulatedAgent, copy: Held, rows: list[FinalRow]) -> list[dict[str, Any]]:
+    """The band and groups of each row, as an agent derives them from its copy."""
+    rewards = split_chunk(agent.disk.finals[copy.space][copy.hash][0][0])[0]
+    if rewards is None:
+        return [{} for _ in rows]
+    builder = IndexBuilder(copy)
+    builder.add(rows)
+    with _tables() as db:
+        db.execute("INSERT INTO finals VALUES (?, ?)", copy[:2])
+        store_entries(db, copy, [*builder.entries()], 0)
+        snapshot = cast("SqliteSnapshot", SimpleNamespace(connection=db, state=agent.state))
+        reader = CopyReader(snapshot, copy)
+        return [
+            {
+                "band": rewards.band(row.rank, len(rows)),
+                "groups": msgspec.to_builtins(reader.places(row, rewards)),
+            }
+            for row in rows
+        ]
+
+
+def _certified(agent: SimulatedAgent, board: str | None) -> set[Version]:
+    """The versions that an agent has a certificate for, by its cells alone."""
+    return {
+        (member, int.from_bytes(slot[1:5]))
+        for (space, member, slot), value in agent.disk.values().items()
+        if space == plain.MARKS and slot[:1] == b"Z" and value[2]
+        if board in (None, _board_of(member))
+    }
+
+
+def _board_of(space: bytes) -> str:
+    return space[1 : 1 + space[0]].decode()
+
+
+def _text(version: Version) -> str:
+    return f"version {version[1]} of {_board_of(version[0])} {plain.split(version[0])[1]}"
