@@ -26,8 +26,6 @@ from agent.service.services import Services
 READS_MAX = 100
 TOP_MAX = 100  # members of one page
 
-Members = Annotated[list[Name], msgspec.Meta(min_length=1, max_length=AMONG_MAX)]
-
 
 class AmongAnswer(WindowAnswer):
     """The requested members, ranked relative to each other.
@@ -63,7 +61,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     profiles: bool = False
     limit: Annotated[Whole, msgspec.Meta(ge=1, le=TOP_MAX)] = 10
     group: str | None = None
-    members: Members | None = None
+    members: Annotated[list[Name], msgspec.Meta(max_length=AMONG_MAX)] | None = None
     final: bool = False
 
     @property
@@ -76,8 +74,8 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     @property
     def is_plain_rank(self) -> bool:
         """Whether it needs only one member's rank, which can be read together with others."""
-        needs_more = self.neighbors or self.previous or self.members or self.group is not None
-        return self.member is not None and not (needs_more or self.final)
+        needs_more = self.neighbors or self.previous or self.final or self.group is not None
+        return self.member is not None and self.members is None and not needs_more
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -141,6 +139,9 @@ async def _read(context: Context, read: Read, after: str | None) -> object:
         for field in ("member", "neighbors", "previous", "group"):
             if getattr(read, field) not in (None, 0):
                 raise Malformed("cannot be combined with `members`", field=field)
+        if not read.members:  # not in the schema, which would reject the other reads too
+            hint = "include the player in its own friends list, or omit this read"
+            raise Malformed("must not be empty", field="members", hint=hint)
         members = _distinct(read.members)
         services.overload.check(Reads.FRIENDS)
         return await _among(services, await _window(context, read, after), members)
@@ -160,7 +161,7 @@ async def _certified(context: Context, read: Read) -> FinalMemberAnswer:
         field = "member" if read.member is None else "window"
         raise Malformed("required with `final`", field=field)
     for field in ("members", "neighbors", "previous"):
-        if getattr(read, field):
+        if getattr(read, field) not in (None, 0):
             raise Malformed("cannot be combined with `final`", field=field)
     request = ShowFinalMember(
         board=read.board, window=read.window, member=read.member, group=read.group
@@ -199,7 +200,7 @@ async def _window(context: Context, read: Read, after: str | None) -> BoardWindo
 class AmongRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The members to rank. Duplicates are ignored."""
 
-    members: Members
+    members: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=AMONG_MAX)]
 
 
 class ShowAmong(RankRead):

@@ -53,6 +53,9 @@ async def test_friends_list_equals_the_among_route(api):
         ({"neighbors": 1}, "malformed", "neighbors:"),
         ({"previous": True}, "malformed", "previous:"),
         ({"members": ["ann", "ann", "x" * 257]}, "malformed", "members[2]:"),
+        ({"members": []}, "malformed", "members:"),
+        ({"members": [], "member": "ann"}, "malformed", "member:"),
+        ({"members": [], "member": "ann", "window": "all", "final": True}, "malformed", "members:"),
         ({"board": "missing"}, "unknown_board", "board:"),
         ({"window": "day"}, "unknown_window", "window:"),
     ],
@@ -69,7 +72,6 @@ async def test_request_is_limited_to_5000_members(api):
     answer = await api.post("/v1/ranks", {"reads": [half, half, FRIENDS]})
     assert answer.code == "too_large"
     assert all(word in answer.body["detail"] for word in ("members", "5000"))
-    assert (await api.post("/v1/ranks", {"reads": [FRIENDS | {"members": []}]})).status == 400
 
 
 async def test_friends_are_shed_first_and_the_client_fails_over_if_nothing_is_served(api, tmp_path):
