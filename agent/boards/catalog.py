@@ -173,12 +173,20 @@ class Board(CountedBoard):
             if sliding.name == name:
                 return sliding.window(now_ms)
         for counted in self.counted:
-            window = counted.series.named(name, now_ms) if counted.shown else None
-            if window is not None:
+            if not counted.shown:
+                continue
+            series = counted.series
+            if (window := series.named(name, now_ms)) is not None:
                 return window
+            if series.repeats and name == PREVIOUS + series.name:
+                raise NotFound(
+                    "unknown_window",
+                    f"window: no occurrence of {series.name!r} has ended on board {self.name!r}",
+                    hint=f"{name} becomes available when the first occurrence ends",
+                )
         hint = f"its windows: {', '.join(names)}"
         if name.startswith(PREVIOUS):
-            hint = f"`previous:` needs the name of a window that repeats and has ended once; {hint}"
+            hint = f"`previous:` needs the name of a window that repeats; {hint}"
         raise NotFound(
             "unknown_window", f"window: board {self.name!r} has no window {name[:80]!r}", hint=hint
         )

@@ -300,8 +300,8 @@ class Window(TypedDict, total=False):
     zone: str
     grace: str | None
     keep: str | None
-    start: str | None
-    end: str | None
+    start: datetime | str | None
+    end: datetime | str | None
     every: str | None
     duration: str | None
     certify: bool

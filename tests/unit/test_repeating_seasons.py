@@ -203,6 +203,12 @@ def test_previous_needs_the_name_of_a_window_that_repeats(name):
         board.resolve(f"previous:{name}", now_ms)
 
 
+def test_previous_explains_that_the_first_occurrence_has_not_ended():
+    with pytest.raises(NotFound, match="no occurrence of 'season:cup' has ended") as refused:
+        board_of(CUP).resolve("previous:season:cup", ms(CUP["start"]))
+    assert refused.value.code == "unknown_window"
+
+
 def test_occurrences_before_an_uncertified_one_are_collected():
     (agent,) = three(defined(windows=[CUP | {"start": "2026-11-30T00:00:00Z"}]), names="a")
     agent.write("b", Entry("m", add=1))

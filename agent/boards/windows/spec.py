@@ -315,7 +315,10 @@ def _time(text: str | None, field: str) -> int:
     except OutOfRange as refused:
         raise Malformed(refused.detail, hint=hint) from None
     if not _WHOLE_MS.fullmatch(text):
-        raise Malformed(f"{field}: {text[:40]!r} is finer than a millisecond", hint=hint)
+        raise Malformed(
+            f"{field}: {text[:40]!r} is finer than a millisecond",
+            hint="use a fixed time in whole seconds; changing it later requires a reset",
+        )
     return ms
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable
+from datetime import UTC, datetime
 from typing import Unpack
 
 from tallyring.answers import Board, BoardOptions, Definition, Window, WindowState, answer
@@ -44,4 +45,15 @@ class BoardMethods(BaseClient):
 
 
 def _windows(windows: Iterable[str | Window]) -> list[Window]:
-    return [{"name": window} if isinstance(window, str) else window for window in windows]
+    return [*map(_window, windows)]
+
+
+def _window(window: str | Window) -> Window:
+    """A window as JSON, with `start` and `end` truncated to the millisecond."""
+    if isinstance(window, str):
+        return {"name": window}
+    window = {**window}
+    for field in ("start", "end"):
+        if isinstance(bound := window.get(field), datetime):
+            window[field] = bound.astimezone(UTC).isoformat(timespec="milliseconds")
+    return window

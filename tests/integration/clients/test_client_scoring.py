@@ -1,7 +1,7 @@
 """The Python client's corrections, imports, scoring options and clock, against a real agent."""
 
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 
 import pytest
@@ -34,6 +34,17 @@ async def test_the_clock_dates_each_entry_once(api):
         last = await game.add("dated", "explicit", at=start_s * 1000)
         page = await game.top("dated", after=last)
     assert [row.reached_at.timestamp() for row in page] == [start_s] * 5
+
+
+async def test_season_bounds_may_be_datetimes(game):
+    start = datetime(2020, 3, 6, 1, 0, 0, 123_456, tzinfo=timezone(timedelta(hours=1)))
+    season = {"name": "season:cup", "start": start, "end": start.replace(year=2100), "every": "7d"}
+    board = await game.define("seasons", rule="sum", windows=[season])
+    (stored,) = board.definition["windows"]
+    assert stored["start"] == "2020-03-06T00:00:00.123Z"
+    assert stored["end"] == "2100-03-06T00:00:00.123Z"
+    assert season["start"] is start
+    assert (await game.update("seasons", windows=[season])).definition == board.definition
 
 
 async def test_corrections_apply_in_call_order_with_a_frozen_clock(game):
