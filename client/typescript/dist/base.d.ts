@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import { path } from "./transport.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 import { type Imported, type Rows } from "./importing.js";
 import { ProfileMethods } from "./profiles.js";
 import type { Schemas, Score, Scored } from "./types.js";

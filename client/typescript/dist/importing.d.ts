@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];

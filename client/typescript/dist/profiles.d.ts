@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 import { FinalMethods } from "./finals.js";
 import { type Rows } from "./importing.js";
 import type { After, Schemas } from "./types.js";

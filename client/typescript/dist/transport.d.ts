@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 import { type Fetch } from "./http.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6f8035f0d462bd88
+// Made by `make typescript` from 457e966d2ee18202
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
