@@ -23,7 +23,7 @@ EVERYTHING: WindowId = ("", "")  # stands for a rebuild of all windows
 WAIT_MIN_S, WAIT_MAX_S = 1.0, 600.0
 FORGET_S = 3_600.0  # after this time an eviction no longer counts
 NO_EVICTION = "noeviction"
-FILLED_MAX = 0.95  # of the limit, by backfills; the rest is for members of served windows
+FILLED_MAX = 0.95  # of the limit, by backfills and profiles; the rest is for served windows
 MEMBER_BYTES = 150  # of one member in a sorted set, without its name
 
 
