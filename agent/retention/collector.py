@@ -150,7 +150,7 @@ class Collector:
 
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
-        return self._changed or bool(self._collecting) or self.eraser.unpurged() > 0
+        return self._changed or bool(self._collecting) or self.eraser.has_cells()
 
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""

@@ -78,6 +78,7 @@ class Eraser:
         self._vacuumed = self._attested = Checkpoint.ATTESTED.of(queue.state)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
+        self._without_cells = 0  # erasures as of the last pass that reached a name in a chunk
         self._pass: tuple[Purge, State | None] | None = None  # no state: up to a cutoff
         self._cutoff = cutoff
         self._before_cutoff: Erasures | None = None  # as of the last such pass
@@ -96,8 +97,12 @@ class Eraser:
         state = self._queue.state
         return state.erased.unconfirmed(state.ring.names())
 
+    def has_cells(self) -> bool:
+        """Whether erased names may still have cells here. Rows of final standings are not cells."""
+        return self.unpurged() > 0 and len(self._queue.state.erased) > self._without_cells
+
     def unpurged(self) -> int:
-        """How many erased names may still have cells here."""
+        """How many erased names may still be in cells or final standings here."""
         return max(0, len(self._queue.state.erased) - len(self._known or ()))
 
     def purging(self) -> int:
@@ -134,6 +139,8 @@ class Eraser:
         left = await self._readers.read(purge.step)
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
+        if left.chunks and purge.is_whole and state is not None:  # chunks are read last
+            self._without_cells = len(state.erased)
         for chunk in left.chunks:
             try:
                 purge.is_whole &= await self._rewrite(chunk)

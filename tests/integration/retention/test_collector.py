@@ -12,6 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from agent.boards.bans import BY_ITSELF, ban_key, ban_of
+from agent.boards.final_rows import FinalRow, pack_chunk
 from agent.boards.rules.base import Group
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
@@ -20,6 +21,7 @@ from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.replica.board_changes import Define, Retire
 from agent.replica.entries import Write
+from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, SetBan
 from agent.retention.collector import BATCH_MAX
 from agent.retention.eraser import DROP_CELLS
@@ -312,3 +314,26 @@ async def test_a_disk_without_room_for_a_vacuum_stops_no_collection(
         await eventually(lambda: "disk is full" in agent.collector.status().trouble)
         ring.clock.ms = NOON + 3 * DAY
         await ring.all(lambda agent: lacks(agent, DAY_ID))
+
+
+@pytest.mark.parametrize("error", [None, Unavailable("busy", "shard 1 is unreachable")])
+async def test_roots_are_compared_while_an_erasure_waits_for_final_standings(tmp_path, error):
+    async with ring_of(tmp_path) as ring:
+        agent, attempts = ring.agents["a"], []
+
+        async def record_positions(chunk):
+            attempts.append(chunk)
+            if error is not None:
+                raise error
+            return False
+
+        await agent.do(entry("m"))
+        space, *_ = await agent.readers.read(lambda snapshot: snapshot.spaces())
+        chunk = pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
+        await agent.do(StoreFinalChunks(space, b"hash", ((0, chunk),), None))
+        agent.collector.eraser.record_positions = record_positions
+        await agent.do(Erase(b"m", bytes(16)))
+        await eventually(lambda: attempts)
+        await eventually(lambda: not agent.collector.dropping())
+        assert agent.collector.status().purging == 1
+        assert "a" in agent.collector.status().unconfirmed
