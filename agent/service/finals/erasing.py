@@ -89,10 +89,10 @@ async def record_positions(services: Services, rewrite: StoreFinalChunks) -> boo
         (shards,) = await finals_of_shards(services, [name])
     if shards[services.shards.own].space != space:
         return True  # the window was defined again, and this copy is no longer served
-    versions, newest = _readable_versions(shards), max(shard.version for shard in shards)
-    if is_newest and newest not in versions and gets_final(space, state):
+    lacking, newest = _lacking_rows(shards), max(shard.version for shard in shards)
+    if is_newest and gets_final(space, state) and _may_become_readable(lacking.get(newest)):
         return False
-    for version in versions:
+    for version in [version for version, unreadable in lacking.items() if not unreadable]:
         try:
             final = await merged_final(services, name, version)
         except NotFound:  # its order is unknown, so it cannot be read either
@@ -111,15 +111,21 @@ def _newest_hash(final: Final, agent: str) -> bytes | None:
     return frozen[-HASH_BYTES:] if frozen else None
 
 
-def _readable_versions(shards: list[ShardFinal]) -> list[int]:
-    return [
-        version
-        for version, whole in whole_versions(shards).items()
-        if not any(
-            part is not None and part.version in shard.unreadable
+def _lacking_rows(shards: list[ShardFinal]) -> dict[int, list[ShardFinal]]:
+    """For each version that all shards have certified, those that cannot read its rows."""
+    return {
+        version: [
+            shard
             for shard, part in zip(shards, whole.parts, strict=True)
-        )
-    ]
+            if part is not None and part.version in shard.unreadable
+        ]
+        for version, whole in whole_versions(shards).items()
+    }
+
+
+def _may_become_readable(lacking: list[ShardFinal] | None) -> bool:
+    """Whether a version is not yet certified (None), or its missing rows can come from peers."""
+    return lacking is None or (bool(lacking) and all(len(each.active) > 1 for each in lacking))
 
 
 async def _record(

@@ -59,8 +59,11 @@ def without(rows, erased):
     return [row | {"member": None} if row["member"] in erased else row for row in rows]
 
 
-def stored_names(finals, region):
-    chunks = finals._select(region, "SELECT body FROM final_chunks")
+def stored_names(databases):
+    chunks = []
+    for database in databases:
+        with closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True)) as db:
+            chunks += db.execute("SELECT body FROM final_chunks").fetchall()
     return {row.member.decode() for (body,) in chunks for row in unpack_chunk(body) if row.member}
 
 
@@ -70,7 +73,8 @@ async def erase(finals, region, *names):
 
 
 async def removed(finals, region, *names):
-    await eventually(lambda: stored_names(finals, region).isdisjoint(names), poll_s=POLL_S)
+    databases = finals.ring[region].databases
+    await eventually(lambda: stored_names(databases).isdisjoint(names), poll_s=POLL_S)
 
 
 async def assert_unchanged(finals, region, board, day, expected, query=""):
@@ -169,7 +173,7 @@ async def test_erasure_waits_for_a_shard_that_does_not_respond(finals):
     try:
         await erase(finals, "us", name)
         await logged(finals, "eu", "paused")
-        assert name in stored_names(finals, "eu")
+        assert name in stored_names(finals.ring["eu"].databases[:1])  # the other may be locked
     finally:
         os.kill(paused, signal.SIGCONT)
     await removed(finals, "eu", name)
@@ -192,6 +196,28 @@ async def test_region_that_fetches_rows_without_a_name_has_the_same_ranks(finals
         await erase(finals, "eu", *names)
         await removed(finals, "eu", *names)
     await assert_unchanged(finals, "us", "fetched", day, without(oracle(REWARDS, entries), names))
+
+
+async def test_erasure_does_not_wait_for_corrupt_rows_that_no_peer_has():
+    async with running_finals(("eu",), 2) as alone:
+        entries = tie("corrupt")
+        name = displacing(entries, 0)[0]
+        await alone.board("corrupt", **REWARDS)
+        await play(alone, "eu", "corrupt", entries)
+        day = await alone.next_day()
+        await alone.final("eu", "corrupt", day)
+        await alone.ring.stop("eu")
+        with closing(sqlite3.connect(alone.ring["eu"].databases[1])) as db, db:
+            db.execute("UPDATE final_chunks SET body = x'00'")
+        await alone.start("eu")
+        assert (await alone.get("eu", "corrupt", day))[0] == 503
+        await erase(alone, "eu", name)
+
+        async def is_purged():
+            return (await alone.send("eu", "GET", f"/v1/members/{name}"))["purged"]
+
+        await eventually(is_purged, poll_s=0.1)
+        assert name not in stored_names(alone.ring["eu"].databases[:1])
 
 
 def remove_as_older_versions_did(database, names):
