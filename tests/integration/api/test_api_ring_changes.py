@@ -11,6 +11,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
 from agent.crdt.space import RING_SPACE
 from agent.gossip.peer_connection import PeerConnection
+from agent.replica.features import FEATURES
 from agent.replica.membership import pack_agent
 from tests.integration.fixtures.api_rig import Api, merge, row_of, running_api
 
@@ -25,7 +26,7 @@ async def api(tmp_path: Path) -> AsyncIterator[Api]:
 
 async def with_us(api: Api, status: Status = Status.ACTIVE) -> None:
     """Have another agent in the ring, of which nothing was heard."""
-    value = (1, int(status), pack_agent("us", US))
+    value = (1, int(status), pack_agent("us", US, features=FEATURES))
     await merge(api, [row_of(RING_SPACE, b"us-1", slot_of_one(Kind.AGENT), value, 11)])
 
 
