@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import resource
 import socket
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -152,12 +153,35 @@ class _Request(web.BaseRequest):
         self.protocol.add_headers(self, response)
 
 
+class _WithoutTasks:
+    """The event loop as `RequestHandler.start` uses it, except that tasks are awaited in place.
+
+    aiohttp creates a task per request to isolate context variables, which the agent does not use.
+    That costs two turns of the loop before Python 3.12, from which on it starts them eagerly.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop, self.create_future, self.time = loop, loop.create_future, loop.time
+
+    def create_task(self, coroutine: Awaitable[object]) -> Awaitable[object]:
+        return coroutine
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._loop, name)
+
+
 class _Connection(web.RequestHandler):
     """A connection. Bytes that are not HTTP are answered with a problem, and logged."""
 
     __slots__ = ("add_headers", "unread")
     add_headers: AddHeaders
     unread: Unread
+
+    async def start(self) -> None:
+        """Serve the connection's requests, one after the other."""
+        if sys.version_info < (3, 12):
+            self._loop = cast("asyncio.AbstractEventLoop", _WithoutTasks(self._loop))
+        await super().start()
 
     def pause_writing(self) -> None:
         """Called when the client reads more slowly than the agent sends."""
