@@ -41,7 +41,7 @@ from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
-from agent.store.pace import Pace, is_busy
+from agent.store.pace import Pace, is_busy, slowdown
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -256,7 +256,7 @@ class CellScrubber:
             if fast:
                 await self.pace(walk.cells - before)
                 continue
-            cells = max(walk.cells - before, PAGE_COST_CELLS)
+            cells = max(walk.cells - before, PAGE_COST_CELLS) * slowdown()
             await self._rest(cells / self._settings.cells_per_s)
             await self._do_urgent()
         self.counts.passes += 1

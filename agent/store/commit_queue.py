@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,6 +24,7 @@ from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Mend
 from agent.replica.state import State
+from agent.store import pace
 from agent.store.committer import Commit, Committer
 from agent.store.readers import Readers
 
@@ -37,6 +39,10 @@ LANE_COST_MAX = 100_000
 SMALL_COST_MAX = 100
 # Larger ones than this are counted beside the writer thread, which only takes over the result.
 COUNTED_BESIDE_COST_MIN = 1_000
+# A commit has a fixed cost, and takes the interpreter lock from reads. Under many reads, commits of
+# fewer entries than this are therefore kept apart by a gap that grows with the reads per second.
+GATHERED_COST_MAX = 16
+GAP_PER_READ_S, GAP_S_MIN, GAP_S_MAX = 30e-6, 0.001, 0.02
 COST_PER_S = 20_000  # about how much is done in a second: for Retry-After
 
 
@@ -101,6 +107,8 @@ class CommitQueue:
         self._counting = asyncio.Lock()
         self._handover: queue.SimpleQueue[list[_Waiting]] = queue.SimpleQueue()
         self._thread_is_busy = False  # a batch is with the thread, or about to be
+        self._handed_s = 0.0  # when the thread got its last batch
+        self._gathering: asyncio.TimerHandle | None = None
         self._closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = threading.Thread(target=self._write, name="tallyring-writer", daemon=True)
@@ -170,10 +178,31 @@ class CommitQueue:
         if not self._thread_is_busy:
             self._thread_is_busy = True
             loop.call_soon(self._hand_over)
+        elif self._gathering is not None and not self._is_small():
+            self._gathering.cancel()
+            self._gathering = None
+            loop.call_soon(self._hand_over)
         return await answer
 
+    def _is_small(self) -> bool:
+        """Whether only a few entries of clients wait."""
+        if self._large.waiting or self._internal.waiting or not self._small.waiting:
+            return False
+        return self._small.cost < GATHERED_COST_MAX
+
     def _hand_over(self) -> None:
+        """Give the thread a batch, unless a few small writes should wait for more."""
+        assert self._loop is not None
+        now_s = time.monotonic()
+        gap_s = min(GAP_S_MAX, GAP_PER_READ_S * pace.reads.per_s(now_s))
+        if (wait_s := self._handed_s + gap_s - now_s) > GAP_S_MIN and self._is_small():
+            self._gathering = self._loop.call_later(wait_s, self._give_batch)
+        else:
+            self._give_batch()
+
+    def _give_batch(self) -> None:
         """Give the thread a batch from the lane whose turn it is."""
+        self._gathering = None
         batch: list[_Waiting] = []
         cost = 0
         for _ in range(len(self._turns)):
@@ -185,6 +214,8 @@ class CommitQueue:
             if batch:
                 break
         self._thread_is_busy = bool(batch)
+        if batch:
+            self._handed_s = time.monotonic()
         if batch or self._closed:
             self._handover.put(batch)
 
@@ -205,6 +236,8 @@ class CommitQueue:
 
     def _publish(self, batch: list[_Waiting], commit: Commit) -> None:
         """Make a commit visible, notify the listeners, answer: in this order, on the event loop."""
+        for item in batch:
+            item.lane.cost -= item.cost
         self._hand_over()
         self.state = commit.state
         self.cells = commit.cells
@@ -219,7 +252,6 @@ class CommitQueue:
         except Exception as error:  # noqa: BLE001 -- ends the agent, after the answers are given
             failure = error
         for item, answer in zip(batch, commit.answers, strict=True):
-            item.lane.cost -= item.cost
             if item.answer.done():
                 continue
             if isinstance(answer, Refused):

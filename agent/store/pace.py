@@ -14,6 +14,7 @@ BUSY_REQUESTS_PER_S = 100  # each multiple of this rate adds one step's duration
 REST_TIMES_MIN = 0.5  # for the writer, which a few large requests can keep busy
 REST_TIMES_MAX = 4.0  # so that background work keeps a fifth of the time under any load
 REST_S_MAX = 0.05  # a longer step was mostly waiting
+SLOWDOWN_MAX = 4.0
 SAMPLE_S = 0.25
 
 
@@ -35,11 +36,17 @@ class RequestRate:
 
 
 requests = RequestRate()  # one per process, like the interpreter lock
+reads = RequestRate()  # the requests that change nothing
 
 
 def is_busy() -> bool:
     """Return whether enough requests arrive for background work to delay them."""
     return requests.per_s(time.monotonic()) >= BUSY_REQUESTS_PER_S
+
+
+def slowdown() -> float:
+    """Return by how many times work that has no deadline should reduce its rate."""
+    return min(SLOWDOWN_MAX, max(1.0, requests.per_s(time.monotonic()) / BUSY_REQUESTS_PER_S))
 
 
 class Pace:

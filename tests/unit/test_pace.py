@@ -6,7 +6,7 @@ import pytest
 
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
-from agent.store.pace import Pace, RequestRate
+from agent.store.pace import Pace, RequestRate, slowdown
 
 
 @pytest.mark.parametrize(
@@ -41,3 +41,9 @@ def test_the_backlog_of_an_outage_can_wait_until_it_stops_shrinking():
 
 def test_live_replication_cannot_wait():
     assert not any(waits(Transfer(), (0, 0), (1, 900), (3, 800), (5, 700), (7, 600)))
+
+
+@pytest.mark.parametrize(("per_s", "times"), [(0, 1), (100, 1), (250, 2.5), (10_000, 4)])
+def test_work_without_a_deadline_slows_down_with_the_request_rate(monkeypatch, per_s, times):
+    monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: per_s)
+    assert slowdown() == times
