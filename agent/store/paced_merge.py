@@ -13,7 +13,7 @@ from agent.store.pace import Pace, is_busy
 SLICE_ROWS = 64
 # How long one chunk is sliced before the rest of it is committed whole. Live replication must keep
 # up with the peers' writes, however slow a commit is.
-SLICING_S, BACKLOG_SLICING_S = 0.1, 1.0
+SLICING_S, BACKLOG_SLICING_S = 0.1, 2.0
 REST_TIMES_MAX = 1.5  # less than a scan's, because ranks are stale until a backlog is merged
 
 
