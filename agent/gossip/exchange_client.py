@@ -23,6 +23,7 @@ from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
 from agent.replica.exchange import Chunk, ChunkLimits, PeerView, Reply, Request
 from agent.replica.received import Merge
 from agent.replica.ring_changes import RetireIncarnation
+from agent.store.pace import is_busy
 from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
@@ -164,6 +165,8 @@ class ExchangeClient:
         link.clock_offset_ms = offset_ms
         timeout_s = peers.config.gossip.request_timeout_s
         link.chunks = next_chunks(request, reply, took_ms / 1_000, timeout_s)
+        if is_busy() and link.receiving.can_wait(asyncio.get_running_loop().time()):
+            link.chunks = 1  # merging is paced anyway, and decoding several would delay requests
         return request, reply
 
     def _unsent_zones(self, link: PeerConnection) -> ZoneReport | None:

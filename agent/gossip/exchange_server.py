@@ -141,7 +141,10 @@ class ExchangeServer:
         push = exchange.push_to_join(request, peers.me())
         if push is not None:
             vv = exchange.vector_of(request, view)
-            await commit_merge(peers.queue, Merge(name, push, vv, peers.now_ms(), request.sender))
+            link, now_s = peers.link_of(name), asyncio.get_running_loop().time()
+            can_wait = not push.head and link is not None and link.receiving.can_wait(now_s)
+            merge = Merge(name, push, vv, peers.now_ms(), request.sender)
+            await commit_merge(peers.queue, merge, can_wait=can_wait)
         me, machine_ms = peers.me(), peers.clock.machine_ms()
         times, behind = peers.state.times_at(peers.now_ms()), peers.behind()
         dropping = peers.dropping()
