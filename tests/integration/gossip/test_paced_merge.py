@@ -1,15 +1,19 @@
 """A busy agent commits a chunk in slices, with the same result as in one commit."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from agent.crdt.cell import Row
 from agent.errors import Unavailable
+from agent.replica import exchange
+from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
 from agent.replica.received import Merge
 from agent.store import pace, paced_merge
 from agent.store.paced_merge import commit_merge
+from tests.integration.fixtures import gossip_rig
 from tests.integration.fixtures.gossip_rig import running, same_cells
 from tests.waiting import eventually
 
@@ -77,3 +81,29 @@ async def test_a_busy_agent_converges_with_its_peer(tmp_path):
         async with running(tmp_path, "b", seeds=[a.url]) as b:
             await eventually(lambda: same_cells(a, b))
             assert [await b.total(f"m{number}") for number in range(20)] == [*range(1, 21)]
+
+
+@pytest.mark.parametrize(("requests_per_s", "reads_ahead"), [(0, True), (1_000, False)])
+async def test_a_busy_agent_requests_a_backlog_one_chunk_at_a_time(
+    tmp_path, monkeypatch, requests_per_s, reads_ahead
+):
+    config_of, build_request, requested = gossip_rig.config_of, exchange.build_request, []
+
+    def small_chunks(*arguments):
+        config = config_of(*arguments)
+        return replace(config, gossip=replace(config.gossip, chunk_rows_max=2))
+
+    def recording(*arguments):
+        requested.append((request := build_request(*arguments)).chunks)
+        return request
+
+    monkeypatch.setattr(pace.requests, "per_s", lambda _now_s: requests_per_s)
+    monkeypatch.setattr(Transfer, "can_wait", lambda _self, _now_s: True)
+    monkeypatch.setattr(gossip_rig, "config_of", small_chunks)
+    monkeypatch.setattr(exchange, "build_request", recording)
+    async with running(tmp_path, "a", calls=False) as a:
+        for number in range(40):
+            await a.add(f"m{number}", 1)
+        async with running(tmp_path, "b", seeds=[a.url]) as b:
+            await eventually(lambda: same_cells(a, b))
+    assert (max(requested) > 1) == reads_ahead
