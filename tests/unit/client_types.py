@@ -2,8 +2,8 @@
 
     make typescript    writes client/typescript/api.d.ts and dist/; needs npm
 
-Both begin with a digest of what they were made from, so that a test needs no npm to see whether
-they are current.
+Each built file begins with a digest of its own source, so a test can detect a stale build without
+npm, and a change to one source leaves the other files untouched.
 """
 
 from __future__ import annotations
@@ -54,10 +54,13 @@ def schemas() -> dict[str, Any]:
     return {"openapi": given["openapi"], "info": given["info"], "components": components}
 
 
-def first_line() -> str:
-    """How a built file begins."""
-    made_from = json.dumps(schemas()) + "".join(file.read_text() for file in SOURCES)
-    digest = hashlib.sha256(made_from.encode()).hexdigest()[:16]
+def first_line(built: Path) -> str:
+    """The header of a built file, with the digest of the schemas or of its TypeScript source."""
+    if built.parent == FOLDER:
+        source = json.dumps(schemas())
+    else:
+        source = (FOLDER / "src" / f"{built.name.partition('.')[0]}.ts").read_text()
+    digest = hashlib.sha256(source.encode()).hexdigest()[:16]
     return f"// Made by `make typescript` from {digest}\n"
 
 
@@ -75,7 +78,7 @@ def build() -> None:
             subprocess.run(command.split(), cwd=copy, check=True)
         for file in BUILT:
             built = copy / file.relative_to(FOLDER)
-            file.write_text(first_line() + built.read_text())
+            file.write_text(first_line(file) + built.read_text())
 
 
 if __name__ == "__main__":

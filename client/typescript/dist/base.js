@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 8f796af868aca1fd
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, MemoryOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";

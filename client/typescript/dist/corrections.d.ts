@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 51ca099d8cf06f6f
 import { type Imported, type Rows } from "./importing.js";
 import { ProfileMethods } from "./profiles.js";
 import type { Schemas, Score, Scored } from "./types.js";

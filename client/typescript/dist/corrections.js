@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 51ca099d8cf06f6f
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { importRows } from "./importing.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 0f7e684f635d0fbf
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];

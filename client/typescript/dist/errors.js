@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 0f7e684f635d0fbf
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.

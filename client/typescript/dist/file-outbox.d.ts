@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 2d29506461f13a69
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 8a7a4e11bd99abc2
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 8a7a4e11bd99abc2
 /** Reads of certified final standings. */
 import { PAGE } from "./base.js";
 import { refusal } from "./errors.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 6d3480a42d30eee9
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 6d3480a42d30eee9
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
 const BATCH_ROWS = 1_000;

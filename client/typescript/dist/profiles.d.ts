@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from b8e6944f7c179d3f
 import { FinalMethods } from "./finals.js";
 import { type Rows } from "./importing.js";
 import type { After, Schemas } from "./types.js";

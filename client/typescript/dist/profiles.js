@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from b8e6944f7c179d3f
 /** Reads and writes of profiles. */
 import { nullIf } from "./base.js";
 import { FinalMethods } from "./finals.js";

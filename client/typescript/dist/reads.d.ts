@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 528eff33697ecc60
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from f5cafaa70400a21a
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;

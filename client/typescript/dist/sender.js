@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from da74bad60b0c8dc2
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 950faeaf45105104
 import { type Fetch } from "./http.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 79337c71f3771fe2
 /** Types that several groups of methods share. */
 import type { components } from "../api.js";
 export type Schemas = components["schemas"];

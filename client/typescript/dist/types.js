@@ -1,2 +1,2 @@
-// Made by `make typescript` from 457e966d2ee18202
+// Made by `make typescript` from 79337c71f3771fe2
 export {};

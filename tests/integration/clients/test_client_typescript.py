@@ -51,4 +51,4 @@ async def test_its_own_tests_pass_while_answers_are_lost() -> None:
 
 def test_what_was_built_is_current() -> None:
     for file in BUILT:
-        assert file.read_text().startswith(first_line()), f"{file} is not: make typescript"
+        assert file.read_text().startswith(first_line(file)), f"{file} is stale: make typescript"
