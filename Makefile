@@ -3,6 +3,7 @@
 #
 #   make try [ARGS="--keep FOLDER"]   run two regions with a simulated game
 #   make demo [ARGS="--all --keep"]   partition and heal three regions, then verify every score
+#   make check                        lint, then run the unit tests and call every action once
 #   make test                         install dependencies, lint, and run the test suite
 #   make test-date [DATE="2028-02-29 12:00:00"]   run date-sensitive tests on boundary dates, or on DATE (needs faketime)
 #   make test-shards                  run the ring tests with four shards
@@ -28,7 +29,7 @@ MINUTES ?= 10
 # PYTEST_WORKERS=0 runs them in this one, for a debugger; PYTEST_ARGS selects tests.
 PYTEST_WORKERS ?= 4
 PYTEST_ARGS ?=
-PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loadscope-reorder $(PYTEST_ARGS)
+PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loadscope-reorder --durations=20 $(PYTEST_ARGS)
 
 # What depends on the date or the hour: windows, grace, ends of bans and keys, beside Redis' own clock.
 # TESTS=tests runs everything.
@@ -43,7 +44,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try demo test test-date test-shards bench soak lint format docs typescript pictures clean distclean
+.PHONY: help try demo check test test-date test-shards bench soak lint format docs typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -53,6 +54,9 @@ try: $(RUN)
 
 demo: $(RUN)
 	$(BIN)/tallyring demo $(ARGS)
+
+check: lint
+	$(PYTEST) tests/integration/api/test_actions.py tests/unit
 
 test: lint
 	$(PYTEST)
