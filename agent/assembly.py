@@ -51,6 +51,7 @@ from agent.service.finals.erasing import record_positions
 from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
+from agent.store.disk_room import missing_bytes
 from agent.store.lock import DATABASE
 from agent.store.manual_clock import ManualClock
 from agent.store.readers import Readers
@@ -135,8 +136,8 @@ def assemble(
     stack.push_async_callback(client.close)
     gossip = Gossip(peers, client, limits, SystemRandom())
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
-    collector = _build_collector(stack, peers, manual_clock, projector)
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
+    collector = _build_collector(stack, peers, manual_clock, projector, len(shards.local))
     certifier, finals = _build_certifier(stack, peers, client, manual_clock, shards)
     certifier.cutoff = collector.cutoff
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
@@ -261,7 +262,11 @@ def _build_redis_scrubber(
 
 
 def _build_collector(
-    stack: AsyncExitStack, peers: Peers, clock: ManualClock | None, projector: Projector
+    stack: AsyncExitStack,
+    peers: Peers,
+    clock: ManualClock | None,
+    projector: Projector,
+    local_shards: int,
 ) -> Collector:
     """The garbage collector."""
 
@@ -277,12 +282,14 @@ def _build_collector(
         isolated = len(peers.state.ring.agents) <= 1 and peers.awaited_seeds()
         return None if isolated else confirmed_ms()
 
+    folder, free_min_bytes = peers.readers.store.path.parent, peers.config.agent.disk_free_min_bytes
     collector = Collector(
         queue=peers.queue,
         readers=_open_readers(stack, peers.readers.store),
         confirmed_ms=retention_ms,
         interval_s=peers.config.keeping.interval_s,
         shown=shown,
+        missing_bytes=partial(missing_bytes, folder, free_min_bytes, local_shards),
         has_shards=peers.config.ring.shards > 1,
         awaited_seeds=peers.awaited_seeds,
     )

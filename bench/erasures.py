@@ -57,7 +57,9 @@ class _Agent:
     async def erase(self, prefix: bytes, count: int) -> tuple[float, float]:
         """Erase names; returns the seconds until all are complete, and until all are purged."""
         queue = self.queue
-        self._collector = collector = Collector(queue, self._readers, _now_ms, 0.05)
+        self._collector = collector = Collector(
+            queue, self._readers, _now_ms, 0.05, missing_bytes=lambda _: 0
+        )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(collector.run())
             await _until(lambda: not collector.status().purging)

@@ -53,6 +53,7 @@ AlarmName: TypeAlias = Literal[
     "seeds_unreachable",
     "tzdata_differs",
     "corrections_ignored",
+    "erasure_waits",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

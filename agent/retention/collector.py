@@ -98,6 +98,7 @@ class Collector:
         interval_s: the time between two turns without a wake-up.
         shown: whether the region's Redis includes this agent's log up to an lsn; an erasure is
             confirmed only then.
+        missing_bytes: how much more disk space temporary files of a given size need.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class Collector:
         interval_s: float,
         shown: Callable[[int], bool] = lambda _lsn: True,
         *,
+        missing_bytes: Callable[[int], int],
         has_shards: bool = False,
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
@@ -125,7 +127,9 @@ class Collector:
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
-        self.eraser = Eraser(queue, readers, shown, self._drop, self._damaged, self.cutoff)
+        self.eraser = Eraser(
+            queue, readers, shown, self._drop, self._damaged, self.cutoff, missing_bytes
+        )
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
 
@@ -145,7 +149,7 @@ class Collector:
             self._look.held,
             self.eraser.purging(),
             self.eraser.unconfirmed,
-            self._loop.error or self.eraser.vacuum_error,
+            self._loop.error or self.eraser.vacuum.error,
         )
 
     def dropping(self) -> bool:

@@ -3,7 +3,7 @@
     purge      delete the cells of new tombstones; none is accepted once its tombstone is here
     confirm    once the names have left the tables and Redis
     forget     drop the names from tombstones that all agents have confirmed
-    vacuum     overwrite what was deleted, at a bounded share of the time
+    vacuum     overwrite what was deleted, at a bounded share of the time (vacuum.py)
     attest     mark this agent's confirmation as purged, for tombstones without a name
 
 Progress is stored as checkpoints in the database. A restart therefore repeats nothing that is
@@ -24,7 +24,7 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
-from agent.errors import StoreError, Unavailable, words_of
+from agent.errors import Unavailable, words_of
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
 from agent.replica.final_marks import StoreFinalChunks
@@ -32,6 +32,8 @@ from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
 from agent.retention.purge import Purge
+from agent.retention.vacuum import Vacuum
+from agent.retention.waits import Waits
 from agent.store.commit_queue import CommitQueue
 from agent.store.own_log import changes_in
 from agent.store.readers import Readers
@@ -44,9 +46,6 @@ TURN_MAX = 10_000  # tombstones per stage and turn, so that a backlog does not d
 READ_ROWS = 2_000  # of the log at once
 DROP_CELLS = 100  # in one transaction, which delays a client's write by some 10 ms
 NAMES_MAX = 100_000  # of one pass; for more, every cell is read instead
-VACUUM_REST_TIMES = 10  # the pause after a vacuum, as a multiple of the time that it took
-VACUUM_DELAY_S = 10.0  # at most, while further erasures arrive: one vacuum serves them all
-VACUUM_RETRY_S = 60.0  # at least, after one that failed
 SCAN_CELLS_PER_S = 30_000.0  # searched for erased names: a fifth of a core
 
 
@@ -57,9 +56,11 @@ class Eraser:
         shown: whether the region's Redis includes this agent's log up to an lsn.
         drop: deletes cells, except those in `damaged`.
         cutoff: postpones the purge of new erasures while final standings need that.
+        missing_bytes: see `Vacuum`.
 
     Attributes:
         record_positions: set on a ring with shards (agent/service/finals/erasing.py).
+        waits: why erasures cannot finish here. Every stage records what blocks it.
     """
 
     def __init__(
@@ -70,12 +71,15 @@ class Eraser:
         drop: Callable[[Iterable[Key]], Awaitable[bool]],
         damaged: Set[Key],
         cutoff: Cutoff,
+        missing_bytes: Callable[[int], int],
     ) -> None:
         self._queue, self._readers = queue, readers
         self._shown, self._drop, self._damaged = shown, drop, damaged
         # Positions in the log up to which each stage is finished.
         self._purged = self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
-        self._vacuumed = self._attested = Checkpoint.ATTESTED.of(queue.state)
+        self._attested = Checkpoint.ATTESTED.of(queue.state)
+        self.waits = Waits()
+        self.vacuum = Vacuum(readers, missing_bytes, self.waits, self._attested)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
         self._without_cells = 0  # erasures as of the last pass that reached a name in a chunk
@@ -83,12 +87,9 @@ class Eraser:
         self._cutoff = cutoff
         self._before_cutoff: Erasures | None = None  # as of the last such pass
         self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
-        self._vacuum_at = 0.0
-        self._vacuum_due_at: float | None = None
         self._copies: list[Path] = []
         self._waiting: set[bytes] = set()  # windows that were logged as keeping a name
         self.record_positions: Callable[[StoreFinalChunks], Awaitable[bool]] | None = None
-        self.vacuum_error = ""
         self.confirmed = self.forgotten = 0
 
     @property
@@ -108,7 +109,7 @@ class Eraser:
     def purging(self) -> int:
         """How many erased names may still be in this file; at least 1 until the last vacuum."""
         erased = self._queue.state.erased
-        is_ending = self._vacuumed < self._purged or (erased.named and not self.unconfirmed)
+        is_ending = self.vacuum.finished < self._purged or (erased.named and not self.unconfirmed)
         return max(self.unpurged(), int(bool(is_ending or (erased and erased is not self._known))))
 
     def abandon_pass(self) -> None:
@@ -148,7 +149,9 @@ class Eraser:
                 self._log_wait(chunk.space, words_of(error))
                 self.abandon_pass()
                 return None
-        purge.is_whole = purge.is_whole and self._damaged.isdisjoint(left.cells)
+        if not self._damaged.isdisjoint(left.cells):
+            purge.is_whole = False
+            self.waits.note("corrupt", "a cell is corrupt", "run 'tallyring audit --repair'")
         if purge.done:
             self._pass = None
             if not purge.is_whole:  # a later one finds the rest again
@@ -207,6 +210,7 @@ class Eraser:
 
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
         self._known, self._searched, self._before_cutoff = state.erased, state.lsn, None
+        self.waits.clear("corrupt")
         if has_changes:
             self._purged = state.lsn
             self._unshown.append((self._queue.state.lsn, state.lsn))
@@ -215,13 +219,18 @@ class Eraser:
         """Do what is due in the stages after the purge."""
         await self._confirm()
         await self._forget()
-        await self._vacuum()
+        has_more = self._queue.state.erased is not self._known
+        await self.vacuum.advance(self._purged, has_more=has_more)
         await self._attest()
 
     async def _confirm(self) -> None:
         upto = max((purged for lsn, purged in self._unshown if self._shown(lsn)), default=0)
         if upto <= self._confirmed:
+            if self._unshown:
+                remedy = "check Redis, or wait until its ranks are rebuilt"
+                self.waits.note("redis", "Redis has not applied them", remedy)
             return
+        self.waits.clear("redis")
         await self._readers.sweep()  # the tables have the names until then
         self._confirmed = await self._acknowledge(Checkpoint.CONFIRMED, self._confirmed, upto)
         self._unshown = [each for each in self._unshown if each[1] > self._confirmed]
@@ -235,33 +244,23 @@ class Eraser:
             await self._queue.submit(ForgetNames(ripe[start : start + BATCH_MAX]))
         self.forgotten += len(ripe)
 
-    async def _vacuum(self) -> None:
-        loop = asyncio.get_running_loop()
-        if self._vacuumed >= self._purged:
-            return
-        began, rest_s, upto = loop.time(), 0.0, self._purged
-        self._vacuum_due_at = self._vacuum_due_at or began + VACUUM_DELAY_S
-        has_more = self._queue.state.erased is not self._known
-        if began < self._vacuum_at or (has_more and began < self._vacuum_due_at):
-            return
-        try:
-            if await self._readers.vacuum():
-                self._vacuumed, self._vacuum_due_at = upto, None
-            self.vacuum_error = ""
-        except StoreError as error:  # no room for it, or writes could not wait
-            self.vacuum_error, rest_s = str(error), VACUUM_RETRY_S
-            logger.warning("vacuum_failed", error=str(error))
-        self._vacuum_at = loop.time() + max(rest_s, VACUUM_REST_TIMES * (loop.time() - began))
-
     async def _attest(self) -> None:
-        upto = min(self._vacuumed, self._confirmed)
+        upto = min(self.vacuum.finished, self._confirmed)
         if upto <= self._attested:
             return
         copies = await asyncio.to_thread(older_copies, self._readers.store.path)
         if copies and copies != self._copies:
             logger.warning("purge_waits_for_copies", files=[*map(str, copies)])
         self._copies = copies
-        if not copies:
+        if copies:
+            more = f" and {len(copies) - 1} more" if len(copies) > 1 else ""
+            self.waits.note(
+                "copies",
+                f"older copies of the database remain ({copies[0]}{more})",
+                "delete those that a restore or split left; snapshots expire automatically",
+            )
+        else:
+            self.waits.clear("copies")
             self._attested = await self._acknowledge(Checkpoint.ATTESTED, self._attested, upto)
 
     async def _acknowledge(self, stage: Checkpoint, after: int, upto: int) -> int:

@@ -11,6 +11,7 @@ import shutil
 import time
 from collections import deque
 from contextlib import suppress
+from pathlib import Path
 from typing import NoReturn
 
 from agent.boards.windows.series import RECORD_BUCKET_MS
@@ -82,15 +83,26 @@ class DiskRoom:
         self, readers: Readers, committer: Committer, free_min_bytes: int, local_shards: int
     ) -> NoReturn:
         """Measure until cancelled, and tell the committer when to reject new keys."""
-        folder, reserve_max = readers.store.path.parent, local_shards * RESERVE_BYTES_PER_SHARD
+        folder = readers.store.path.parent
         while True:
             with suppress(OSError, StoreError):  # reported by the disk check and the readers
                 reusable = await readers.read(_free_page_bytes)
                 disk = await asyncio.to_thread(shutil.disk_usage, folder)
-                reserve = min(reserve_max, disk.total * RESERVE_PERCENT // 100)
+                reserve = _reserve_bytes(disk.total, local_shards)
                 self.note(time.monotonic(), disk.free - free_min_bytes, reusable, reserve)
                 committer.disk_low = self.low
             await asyncio.sleep(CHECK_S)
+
+
+def missing_bytes(folder: Path, free_min_bytes: int, local_shards: int, size_bytes: int) -> int:
+    """How much more space is needed for every shard to write `size_bytes` and keep the reserve."""
+    disk = shutil.disk_usage(folder)
+    needed = local_shards * size_bytes + _reserve_bytes(disk.total, local_shards) + free_min_bytes
+    return max(0, needed - disk.free)
+
+
+def _reserve_bytes(disk_bytes: int, local_shards: int) -> int:
+    return min(local_shards * RESERVE_BYTES_PER_SHARD, disk_bytes * RESERVE_PERCENT // 100)
 
 
 def _free_page_bytes(snapshot: SqliteSnapshot) -> int:

@@ -110,12 +110,16 @@ class Readers:
         await asyncio.wrap_future(self.store.tables_written())
 
     async def vacuum(self) -> bool:
-        """Overwrite whatever was deleted; returns whether that was possible now.
+        """Overwrite whatever was deleted; returns whether the write-ahead log is empty, too.
 
         Raises:
-            StoreError: it was not, because of the disk.
+            StoreError: the disk failed, or writes could not wait.
         """
         return await self._on_tables(self.store.vacuum)
+
+    async def truncate_wal(self) -> bool:
+        """Empty the write-ahead log; returns False if a reader still needs it."""
+        return await self._on_tables(self.store.truncate_wal)
 
     async def _on_tables(self, job: Callable[[], Result]) -> Result:
         try:

@@ -549,12 +549,19 @@ class SqliteStore:
                 self._checkpoint_if_due()
                 self._db.execute("VACUUM")
                 self._vacuum_needs_s = 0.0
-                with self._exit_if_sync_fails():
-                    return checkpoint(self._db, "TRUNCATE")
+                return self._truncate_wal()
             finally:
                 self._is_vacuuming = False
 
         return self._tables.submit(run).result()
+
+    def truncate_wal(self) -> bool:
+        """Empty the write-ahead log; returns False if a reader still needs it."""
+        return self._tables.submit(self._truncate_wal).result()
+
+    def _truncate_wal(self) -> bool:
+        with self._exit_if_sync_fails():
+            return checkpoint(self._db, "TRUNCATE")
 
     def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
         """Replace damaged cells by rows, as changes of the log, and correct sums.

@@ -17,6 +17,7 @@ from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
 from agent.region.overload import Reads
 from agent.replica.corrections import agents_ignoring_adjustments
+from agent.retention.waits import Wait
 from agent.service.admin.capacity import capacity_alarms
 from agent.service.services import Services
 from agent.store.private import exposed
@@ -111,7 +112,20 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             " shedding rank reads; entries are still accepted. Add shards or machines"
         )
     sentences.update(services.projector.alarms().items())
+    sentences |= _of_erasures(services, who)
     return sentences | capacity_alarms(services, who) | _of_memory(services.projector.memory, who)
+
+
+def _of_erasures(services: Services, who: str) -> dict[AlarmName, str]:
+    eraser = services.collector.eraser
+    waits = eraser.waits.lasting()
+    down = {link.name for link in services.peers.links.values() if link.state == "down"}
+    if down and (names := ", ".join(sorted(down.intersection(eraser.unconfirmed)))):
+        waits.append(Wait(f"it cannot reach {names}", f"restore or remove {names}"))
+    if not waits:
+        return {}
+    causes = ". They also wait because ".join(f"{cause}; {remedy}" for cause, remedy in waits)
+    return {"erasure_waits": f"erasures on {who} wait because {causes}"}
 
 
 def _of_ring(services: Services) -> dict[AlarmName, str]:

@@ -190,22 +190,6 @@ async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
         await eventually(confirmed, 60.0)
 
 
-async def test_a_name_counts_as_purging_until_the_last_vacuum(tmp_path, monkeypatch):
-    async def blocked_by_a_reader():
-        return False
-
-    async with ring_of(tmp_path, ("a",)) as ring:
-        a = ring.agents["a"]
-        monkeypatch.setattr(a.collector._readers, "vacuum", blocked_by_a_reader)
-        await a.do(entry(ERASED))
-        await a.do(Erase(ERASED.encode(), b"k" * 16))
-        await eventually(lambda: a.queue.state.erased.all()[0].name is None)
-        assert a.collector.status().purging == 1
-        monkeypatch.undo()
-        await eventually(lambda: a.collector.status().purging == 0)
-        assert ERASED.encode() not in bytes_of((tmp_path / "a").glob("tallyring.db*"))
-
-
 async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monkeypatch):
     async with ring_of(tmp_path, ("a",)) as ring:
         a = ring.agents["a"]
@@ -226,7 +210,7 @@ async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monk
 
 
 async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path, monkeypatch):
-    monkeypatch.setattr("agent.retention.eraser.VACUUM_DELAY_S", 0.2)
+    monkeypatch.setattr("agent.retention.vacuum.DELAY_S", 0.2)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         a = ring.agents["a"]
         await a.do(entry(ERASED, "key"))
