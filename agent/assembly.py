@@ -18,7 +18,7 @@ import structlog
 
 from agent.config import Config
 from agent.errors import Indefinite, Refused
-from agent.finals.certifier import Certifier, Deadlines
+from agent.finals.certifier import Certifier
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
@@ -37,7 +37,6 @@ from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import MergedRanks
 from agent.region.profiles import ProfileLookup
 from agent.region.shard_client import Shards
-from agent.region.shard_windows import windows_elsewhere
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
@@ -47,7 +46,6 @@ from agent.retention.collector import Collector
 from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
-from agent.service.finals.erasing import record_positions
 from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
@@ -138,8 +136,7 @@ def assemble(
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
     collector = _build_collector(stack, peers, manual_clock, projector, len(shards.local))
-    certifier, finals = _build_certifier(stack, peers, client, manual_clock, shards)
-    certifier.cutoff = collector.cutoff
+    certifier, finals = _build_certifier(stack, peers, client, manual_clock, shards, collector)
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
     exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, finals)
     services = Services(
@@ -161,8 +158,6 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
-    if shards.count > 1:
-        collector.eraser.record_positions = partial(record_positions, services)
     peers.region_alarms = lambda: list(region_alarms(services).values())
     listeners += [
         gossip.committed,
@@ -290,7 +285,6 @@ def _build_collector(
         interval_s=peers.config.keeping.interval_s,
         shown=shown,
         missing_bytes=partial(missing_bytes, folder, free_min_bytes, local_shards),
-        has_shards=peers.config.ring.shards > 1,
         awaited_seeds=peers.awaited_seeds,
     )
     peers.dropping = collector.dropping
@@ -298,23 +292,20 @@ def _build_collector(
 
 
 def _build_certifier(
-    stack: AsyncExitStack, peers: Peers, client: Client, clock: ManualClock | None, shards: Shards
+    stack: AsyncExitStack,
+    peers: Peers,
+    client: Client,
+    clock: ManualClock | None,
+    shards: Shards,
+    collector: Collector,
 ) -> tuple[Certifier, FinalCalls]:
     """The certifier of finals, and the calls by which it fetches them from peers."""
-    calls = FinalCalls(peers, client, peers.readers)
+    calls, store = FinalCalls(peers, client), peers.readers.store
+    readers, scans = _open_readers(stack, store), _open_readers(stack, store)
     confirmed_ms = _confirmed_time(peers, clock)
-    certifier = Certifier(
-        queue=peers.queue,
-        readers=_open_readers(stack, peers.readers.store),
-        promises=lambda: confirmed_ms() is not None,
-        fetch=calls.fetch,
-        interval_s=peers.config.keeping.interval_s,
-        awaited_seeds=peers.awaited_seeds,
-        has_shards=peers.config.ring.shards > 1,
-        deadlines=Deadlines(
-            confirmed_ms, calls.unreachable, partial(windows_elsewhere, shards, peers.queue)
-        ),
-    )
+    certifier = Certifier(peers, shards, calls, readers, scans, collector.cutoff, confirmed_ms)
+    collector.shared_expiry = certifier.expiry
+    collector.eraser.needs_names = certifier.converter.needs_names
     return certifier, calls
 
 

@@ -21,8 +21,8 @@ from agent.service.finals.standings import FinalPage, ShowFinal
 JSON_LINES = "application/x-ndjson"
 TAKE_S = 60.0  # within which a client takes a chunk
 MATCHES = (
-    ("If-Match", "Return 412 unless the final standings have this ETag."),
-    ("If-None-Match", "Return 304 if the final standings have this ETag."),
+    ("If-Match", "Return 412 unless the final standings have the hash in this ETag."),
+    ("If-None-Match", "Return 304 if the response has this ETag and is unchanged."),
 )
 FINAL_GROUP = Query(
     "group",
@@ -36,7 +36,7 @@ _log = structlog.get_logger(__name__)
 
 
 async def page_or_export(call: Call) -> AnyResponse:
-    """Serve a page of final standings or their export, with the hash as the ETag."""
+    """Serve a page of final standings or their export, with an ETag that begins with the hash."""
     fields = {**call.parts, **call.query}
     fields["expected"] = header_tags(call.request, "If-Match")
     fields["cached"] = header_tags(call.request, "If-None-Match") or frozenset()
@@ -51,7 +51,7 @@ async def page_or_export(call: Call) -> AnyResponse:
         if fields["profiles"]:  # a rename changes the page but not the hash
             fields["cached"] = frozenset()
         final: FinalPage = await call.run(ShowFinal(**fields))
-        headers = _headers(final.hash)
+        headers = _headers(final.tag)
         if final.page is not None:
             return call.answer(final.page, headers=headers)
     return Response(status=304, headers=headers)

@@ -373,6 +373,7 @@ _FINALS = (
             "unknown_window",
             "unknown_agent",
             "final_conflict",
+            "feature_unsupported",
             "not_excludable",
             *CLOSED_CODES,
         ),

@@ -34,6 +34,21 @@ class DueMark:
     again: bool = False
 
 
+class Holds(NamedTuple):
+    """What keeps windows beyond `keep`.
+
+    uncertified: (series, window) -> the oldest window up to that one which waits for its final;
+        empty if none does. Nothing from it on is collected.
+    limits: for some series, the newest window that may be collected; empty for none.
+    """
+
+    uncertified: Callable[[bytes, str], str] = lambda _series, _upto: ""
+    limits: Mapping[bytes, str] = {}
+
+
+NO_HOLDS = Holds()
+
+
 class _Line(NamedTuple):
     """A series with cells here: its newest windows to close and to collect."""
 
@@ -51,7 +66,7 @@ def due_marks(
     agents: Iterable[str],
     vv: Mapping[int, int],
     now_ms: int,
-    uncertified: Callable[[bytes, str], str] = lambda _series, _upto: "",
+    holds: Holds = NO_HOLDS,
 ) -> list[DueMark]:
     """The marks that an agent can set now, for series with cells here.
 
@@ -60,8 +75,6 @@ def due_marks(
         agents: all agents of the ring that are not removed.
         vv: this agent's version vector.
         now_ms: the board's time here.
-        uncertified: (series, window) -> the oldest window up to that one which waits for its final;
-            empty if none does. Nothing from it on is collected.
     """
     names = sorted(agents)
     due = [*_for_removed(spaces, catalog, marks, agent, names, now_ms)]
@@ -78,9 +91,14 @@ def due_marks(
         if acked is None or line.collecting is None:
             continue
         gone = min(acked, line.collecting, key=lambda window: window.id)
-        if gone.id <= marks.collected(line.member):
+        limit = holds.limits.get(line.member, gone.id)
+        if min(gone.id, limit) <= marks.collected(line.member):
             continue
-        waits = uncertified(line.member, gone.id)
+        if limit < gone.id:
+            if (limited := line.series.window(limit)) is None:
+                continue
+            gone = limited
+        waits = holds.uncertified(line.member, gone.id)
         if waits:
             kept = line.series.window(waits)
             before = None if kept is None else line.series.before(kept)

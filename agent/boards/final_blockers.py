@@ -32,12 +32,18 @@ class Waits(NamedTuple):
     agents: tuple[str, ...] = ()
 
 
-def waits_of(final: Final, agents: Iterable[str], closed: Callable[[str], bool]) -> Waits:
+def waits_of(
+    final: Final,
+    agents: Iterable[str],
+    closed: Callable[[str], bool],
+    unsettled: Iterable[str] = (),
+) -> Waits:
     """The agents that delay the version that is being made.
 
     Args:
         agents: of the ring, those that are not removed.
         closed: whether an agent has closed the window.
+        unsettled: the agents whose entries another shard is waiting for.
     """
     certificate = final.in_force
     if certificate is not None and certificate.version >= final.version:
@@ -47,19 +53,19 @@ def waits_of(final: Final, agents: Iterable[str], closed: Callable[[str], bool])
         undecided = tuple(name for name in names if name not in votes)
         return Waits(Lack.FREEZE, undecided) if undecided else Waits(Lack.CERTIFY, tuple(names))
     required = final.required(names)
+    if behind := {name for name in required if not closed(name)}.union(final.required(unsettled)):
+        return Waits(Lack.CLOSE, tuple(sorted(behind)))
     digests = {name: final.said(Kind.DIGEST, name) for name in required}
     most = Counter(digests.values()).most_common(1)[0][0] if digests else None
     frozen = {name: (final.said(Kind.FROZEN, name) or b"")[:DIGEST_BYTES] for name in required}
     steps: tuple[tuple[Lack, Callable[[str], bool]], ...] = (
-        (Lack.CLOSE, closed),
         (Lack.SETTLE, lambda name: digests[name] is not None),
         (Lack.AGREE, lambda name: digests[name] == most),
         (Lack.FREEZE, lambda name: frozen[name] == most),
     )
     for lack, done in steps:
-        behind = tuple(name for name in required if not done(name))
-        if behind:
-            return Waits(lack, behind)
+        if delaying := tuple(name for name in required if not done(name)):
+            return Waits(lack, delaying)
     return Waits(Lack.CERTIFY, tuple(required))
 
 

@@ -22,7 +22,7 @@ class GroupPlace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A member's certified place in one of its groups.
 
     group: as NAME:VALUE, which can be passed back as `group`.
-    rank, total: within the group. Absent if only one shard was requested.
+    rank, total: within the group.
     band: present if the grouping has bands; null if none applies.
     """
 
@@ -36,11 +36,6 @@ def group_of(text: str) -> Group:
     """Split the `group` of a place. The name of a grouping has no colon."""
     name, _, value = text.partition(":")
     return name, value
-
-
-def unranked_places(groups: dict[str, str] | None) -> dict[str, GroupPlace]:
-    """A row's groups without ranks, which one of several shards cannot know."""
-    return {name: GroupPlace(f"{name}:{value}") for name, value in (groups or {}).items()}
 
 
 class Rewards(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -62,3 +57,24 @@ class Rewards(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def place(self, group: Group, rank: int, total: int) -> GroupPlace:
         """The place of a rank in a group of `total` members."""
         return GroupPlace(":".join(group), rank, total, self.band(rank, total, group[0]))
+
+
+class GroupRanks:
+    """Derives ranks within groups from the rows of a whole list, in order."""
+
+    def __init__(self) -> None:
+        self._groups: dict[Group, tuple[int, int, int]] = {}
+
+    def add(self, group: Group, rank: int) -> int:
+        """Count the next row of a group, given its overall rank; returns its rank in the group.
+
+        Rows that share an overall rank also share one in their group.
+        """
+        size, last_rank, group_rank = self._groups.get(group, (0, 0, 0))
+        group_rank = group_rank if rank == last_rank else size + 1
+        self._groups[group] = size + 1, rank, group_rank
+        return group_rank
+
+    def sizes(self) -> dict[Group, int]:
+        """The number of rows of each group so far."""
+        return {group: size for group, (size, _, _) in self._groups.items()}

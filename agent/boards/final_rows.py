@@ -9,9 +9,12 @@ removed from a row without changing the hash, and anyone who has the rows can ch
     hash              sha256("tallyring final 1" + space + all rows' digests)
 
 On a board with bands or groups, `sha256(Rewards.packed())` precedes the rows' digests, and a row
-with groups adds the map of its groups as a fifth element. The first chunk is then a map that also
-holds the `Rewards`; every other chunk is a list of rows. After a split, the rows' `origins` follow
-in a second zstd frame, which older versions ignore, and then its length and a marker.
+with groups adds the map of its groups as a fifth element. A list that was certified on a sharded
+ring has *parts*, each hashed like that, and its hash is `hash_of_shards` over them. It has a single
+part, unless it was converted from per-shard standings.
+
+A chunk is a list of rows. The first one is a map that also holds the `ListHeader`, unless that is
+empty.
 
 A salt follows from the name and a key that only the ring has, so that all agents make the same rows
 and a reader can not guess names from digests.
@@ -22,9 +25,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b, sha256
-from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
-import msgpack
 import msgspec
 import zstandard
 
@@ -41,8 +43,41 @@ SUM_MODULUS = 2**256  # of the sum over the digests of live standings
 HASH_BYTES = 32
 _HEADER = b"tallyring final 1"
 _SHARDS_HEADER = b"tallyring final of shards 1"
-_ORIGINS_MARKER = b"origins1"
 _NUMBERS = struct.Struct(">qq")
+_pack = msgspec.msgpack.Encoder().encode
+_unpack_groups = msgspec.msgpack.Decoder(dict[str, str]).decode
+
+Order: TypeAlias = tuple[str, bool, int, int, int]
+"""The arguments of a ScoreEncoding."""
+
+Ranked: TypeAlias = tuple[int, int, bytes, int, bytes | None]
+"""A member's sort key (score, tie-break and name), the time of its score and its packed groups."""
+
+
+class ListPart(NamedTuple):
+    """One part of a list. One that is not hashed stands for a shard without entries."""
+
+    is_hashed: bool
+    rewards: Rewards | None
+
+
+class ListHeader(NamedTuple):
+    """What a list records besides its rows. `parts` and `order` are set on a sharded ring."""
+
+    rewards: Rewards | None = None
+    parts: tuple[ListPart, ...] = ()
+    order: Order | None = None
+
+
+NO_HEADER = ListHeader()
+
+
+class PartPlace(NamedTuple):
+    """Where a converted row was certified, and whether its overall rank depends on a guess."""
+
+    shard: int
+    rank: int
+    is_uncertain: bool
 
 
 class FinalRow(NamedTuple):
@@ -52,7 +87,7 @@ class FinalRow(NamedTuple):
     member: its name; None once it was erased.
     proof: the salt of its name; the member's digest itself once it was erased.
     groups: its value in each grouping, sorted by name; None if it has none. An erasure keeps them.
-    origins: by former shard count, the row's number before each split. Not hashed.
+    part: only in a converted list, whose hash covers the rank in the part instead of `rank`.
     """
 
     rank: int
@@ -61,7 +96,7 @@ class FinalRow(NamedTuple):
     member: bytes | None
     proof: bytes
     groups: dict[str, str] | None = None
-    origins: dict[int, int] | None = None
+    part: PartPlace | None = None
 
     @property
     def member_digest(self) -> bytes:
@@ -71,8 +106,9 @@ class FinalRow(NamedTuple):
     @property
     def digest(self) -> bytes:
         """The digest of the row."""
-        fields = [self.rank, self.score, self.reached_ms, self.member_digest]
-        return sha256(msgpack.packb([*fields, self.groups] if self.groups else fields)).digest()
+        rank = self.rank if self.part is None else self.part.rank
+        fields = [rank, self.score, self.reached_ms, self.member_digest]
+        return sha256(_pack([*fields, self.groups] if self.groups else fields)).digest()
 
     def erased(self) -> FinalRow:
         """The row without its name."""
@@ -84,15 +120,16 @@ _Rows = Annotated[list[RowT], msgspec.Meta(max_length=CHUNK_ROWS)]
 
 
 class _FirstChunk(msgspec.Struct, Generic[RowT]):
-    rewards: Rewards
+    rewards: Rewards | None
     rows: _Rows[RowT]
+    parts: tuple[ListPart, ...] = ()
+    order: Order | None = None
 
 
 _decoded = msgspec.msgpack.Decoder(_Rows[FinalRow] | _FirstChunk[FinalRow])
 _undecoded = msgspec.msgpack.Decoder(_Rows[msgspec.Raw] | _FirstChunk[msgspec.Raw])
-_origins = msgspec.msgpack.Decoder(_Rows[dict[int, int] | None])
 decode_row: Callable[[msgspec.Raw], FinalRow] = msgspec.msgpack.Decoder(FinalRow).decode
-"""Decode one row of `split_chunk`, without `origins`, or raise ValueError."""
+"""Decode one row of `split_chunk`, or raise ValueError."""
 
 
 def standing_digest(
@@ -103,7 +140,7 @@ def standing_digest(
         return 0
     content = _NUMBERS.pack(standing.score, standing.reached_ms) + member
     if groups:
-        content += b"\0" + msgpack.packb(groups)
+        content += b"\0" + _pack(groups)
     return int.from_bytes(blake2b(content, digest_size=32).digest())
 
 
@@ -113,25 +150,20 @@ def salt_of(space: bytes, member: bytes, key: bytes) -> bytes:
 
 
 def ranked_rows(
-    ordered: Iterable[tuple[int, int, bytes] | tuple[int, int, bytes, bytes | None]],
-    space: bytes,
-    key: bytes,
-    *,
-    shared: bool,
+    ordered: Iterable[Ranked], space: bytes, key: bytes, *, shared: bool
 ) -> Iterator[FinalRow]:
-    """The rows of a final.
+    """The rows of a final, from members that are sorted best first.
 
     Args:
-        ordered: (score, time reached, member) and optionally its packed groups, best first.
         shared: whether equal scores share the best of their ranks.
     """
     rank, before = 0, None
-    for place, (score, reached_ms, member, *packed) in enumerate(ordered, 1):
+    for place, (score, _, member, reached_ms, packed) in enumerate(ordered, 1):
         if not shared or score != before:
             rank = place
         before = score
         reached = None if reached_ms == NEVER_MS else reached_ms
-        groups = msgpack.unpackb(packed[0]) if packed and packed[0] else None
+        groups = _unpack_groups(packed) if packed else None
         yield FinalRow(rank, score, reached, member, salt_of(space, member, key), groups)
 
 
@@ -160,18 +192,40 @@ def hash_of_shards(hashes: Iterable[bytes | None]) -> bytes:
     return sha256(_SHARDS_HEADER + b"".join(parts)).digest()
 
 
-def pack_chunk(rows: Iterable[FinalRow], rewards: Rewards | None = None) -> bytes:
-    """The bytes under which rows are kept and sent. Only the first chunk takes `rewards`."""
-    rows = list(rows)
-    content: object = [row[:6] if row.groups else row[:5] for row in rows]  # older versions read 5
-    if rewards is not None:
-        content = {"rewards": msgspec.to_builtins(rewards), "rows": content}
-    compress = zstandard.ZstdCompressor(level=3, write_checksum=True).compress
-    data = compress(msgpack.packb(content))
-    if any(row.origins for row in rows):
-        origins = compress(msgpack.packb([row.origins for row in rows]))
-        data += origins + len(origins).to_bytes(4) + _ORIGINS_MARKER
-    return data
+class ListHash:
+    """The hash of a list with any number of parts, row by row."""
+
+    def __init__(self, space: bytes, header: ListHeader) -> None:
+        self._header = header
+        parts = header.parts or [ListPart(is_hashed=True, rewards=header.rewards)]
+        self._hashes = [FinalHash(space, part.rewards) for part in parts]
+
+    def add(self, row: FinalRow) -> None:
+        """Add the next row; ValueError if the list lacks its part."""
+        shard = 0 if row.part is None else row.part.shard
+        if not 0 <= shard < len(self._hashes):
+            raise ValueError(f"the list has no part {shard}")
+        self._hashes[shard].add(row)
+
+    def of_parts(self) -> list[bytes | None]:
+        """The hash of each part; empty if the list was certified without shards."""
+        return [
+            each.digest() if part.is_hashed or each.members else None
+            for part, each in zip(self._header.parts, self._hashes, strict=False)
+        ]
+
+    def digest(self) -> bytes:
+        """The hash of all rows so far."""
+        return hash_of_shards(self.of_parts()) if self._header.parts else self._hashes[0].digest()
+
+
+def pack_chunk(rows: Iterable[FinalRow], header: ListHeader = NO_HEADER) -> bytes:
+    """The bytes under which rows are stored and sent. Only the first chunk takes a header."""
+    # Older versions read five elements, or six with groups.
+    content: object = [row if row.part else row[:6] if row.groups else row[:5] for row in rows]
+    if header != NO_HEADER:
+        content = {**header._asdict(), "rows": content}
+    return zstandard.ZstdCompressor(level=3, write_checksum=True).compress(_pack(content))
 
 
 def unpack_chunk(data: bytes) -> list[FinalRow]:
@@ -180,24 +234,11 @@ def unpack_chunk(data: bytes) -> list[FinalRow]:
     Raises:
         ValueError: it is no chunk of rows.
     """
-    rows = _unpack(data, _decoded)[1]
-    if origins := origins_in(data):
-        return [row._replace(origins=each) for row, each in zip(rows, origins, strict=True)]
-    return rows
+    return _unpack(data, _decoded)[1]
 
 
-def origins_in(data: bytes) -> list[dict[int, int] | None]:
-    """The `origins` of each row in a chunk; empty if it has none. ValueError if corrupt."""
-    if not data.endswith(_ORIGINS_MARKER):
-        return []
-    end = len(data) - len(_ORIGINS_MARKER) - 4
-    origins: list[dict[int, int] | None]
-    origins = _decode(data[end - int.from_bytes(data[end : end + 4]) : end], _origins)
-    return origins
-
-
-def split_chunk(data: bytes) -> tuple[Rewards | None, list[msgspec.Raw]]:
-    """The rewards in a chunk and its undecoded rows, which is much faster than `unpack_chunk`.
+def split_chunk(data: bytes) -> tuple[ListHeader, list[msgspec.Raw]]:
+    """The header in a chunk and its undecoded rows, which is much faster than `unpack_chunk`.
 
     Raises:
         ValueError: it is no chunk of rows.
@@ -205,17 +246,15 @@ def split_chunk(data: bytes) -> tuple[Rewards | None, list[msgspec.Raw]]:
     return _unpack(data, _undecoded)
 
 
-def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[Rewards | None, list[Any]]:
-    content = _decode(data, decoder)
-    return (None, content) if isinstance(content, list) else (content.rewards, content.rows)
-
-
-def _decode(frame: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> Any:
+def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[ListHeader, list[Any]]:
     try:
-        packed = zstandard.ZstdDecompressor().decompress(frame, max_output_size=CHUNK_BYTES_MAX)
-        return decoder.decode(packed)
-    except (zstandard.ZstdError, ValueError) as error:
+        packed = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
+        content = decoder.decode(packed)
+    except (zstandard.ZstdError, ValueError, TypeError) as error:
         raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
+    if isinstance(content, list):
+        return NO_HEADER, content
+    return ListHeader(content.rewards, content.parts, content.order), content.rows
 
 
 def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
@@ -224,6 +263,6 @@ def without_names(data: bytes, erased: Callable[[bytes], bool]) -> bytes | None:
     Raises:
         ValueError: it is no chunk of rows.
     """
-    rows = unpack_chunk(data)
+    header, rows = _unpack(data, _decoded)
     kept = [row.erased() if row.member is not None and erased(row.member) else row for row in rows]
-    return None if kept == rows else pack_chunk(kept, split_chunk(data)[0])
+    return None if kept == rows else pack_chunk(kept, header)

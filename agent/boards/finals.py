@@ -20,15 +20,19 @@ An operator's *override* begins another version: without unreachable agents, or 
 All remaining agents go through the stages again under its number. Certificates of all versions are
 kept, and the older one is in force until these agents have certified the newer one.
 
+On a sharded ring only shard 0 has these cells, and its standings are those of all shards
+(agent/finals/parts.py). Its overrides and certificates have the kinds w and W, because older
+versions used o and Z for the rows of a single shard (agent/finals/conversion).
+
     d agent              (version, number, digest)                     number: counts up
     f agent              (version, number, `frozen_body`, `vote_body`, or empty: thawed)
-    o version agent      (1, ms, [without, reason, by]); on a ring with shards, `versions` follows
-    Z version agent      (1, ms, [hash, members, agents, order]): the order on a ring with shards;
-                         the score format follows on boards with decimals or columns, and then the
-                         absent agents if it was voted on
+    o version agent      (1, ms, `override_body`)
+    Z version agent      (1, ms, `Certificate.packed`)
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
                          agents store and forward this mark, and skip it as unreadable
-    o 0 !                (1, 0, empty): this shard's cells were deleted without a certificate
+    W version =          (1, ms, empty): since then, every shard has the entries of the agents that
+                         this version excludes
+    w 0 !                (1, 0, empty): the window's per-shard certificates have been converted
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from hashlib import blake2b
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 import msgpack
 import msgspec
@@ -45,9 +49,9 @@ import msgspec
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.definition import Definition
 from agent.boards.final_rewards import Rewards
-from agent.boards.final_rows import SUM_MODULUS
-from agent.boards.score_encoding import TICKS_MS, ScoreEncoding
-from agent.boards.score_format import EXACT_BITS, INTEGERS, ScoreFormat
+from agent.boards.final_rows import SUM_MODULUS, Order
+from agent.boards.score_encoding import ScoreEncoding
+from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name
@@ -59,13 +63,21 @@ DIGEST_BYTES = 32
 HASH_BYTES = 32
 VERSION_BYTES = 4
 OMITTED = "!"  # never part of an agent name
-FINAL_KINDS = frozenset({Kind.DIGEST, Kind.FROZEN, Kind.OVERRIDE, Kind.CERTIFICATE})
+RETURNED = "="
+KNOWN_BYTES = 4  # of each hash that an override knew
+KNOWN_MAX = 16
+SHARDED_KINDS: dict[int, Kind] = {
+    Kind.OVERRIDE: Kind.SHARDED_OVERRIDE,
+    Kind.CERTIFICATE: Kind.SHARDED_CERTIFICATE,
+}
+FINAL_KINDS = frozenset({Kind.DIGEST, Kind.FROZEN, *SHARDED_KINDS, *SHARDED_KINDS.values()})
 PASSING_KINDS = frozenset({Kind.DIGEST, Kind.FROZEN})
 """The kinds of cells that are deleted once the window is collected."""
 
 
-Order: TypeAlias = tuple[str, bool, int, int, int]
-"""The arguments of a ScoreEncoding."""
+def kind_in(shard: int | None, kind: Kind) -> Kind:
+    """The kind under which a mark is stored in a shard; None stands for a ring without shards."""
+    return kind if shard is None else SHARDED_KINDS.get(kind, kind)
 
 
 class Said(NamedTuple):
@@ -77,10 +89,10 @@ class Said(NamedTuple):
 
 
 class Override(NamedTuple):
-    """An operator's override: the final is made anew, without these agents.
+    """An operator's override, which begins a new version without these agents.
 
-    versions: by shard, the version that is its part of this one. Empty without shards, and if the
-        ring had an agent without the feature `shard_finals`.
+    known: the beginnings of the hashes that were certified when it began. None if an older version
+        wrote it.
     """
 
     version: int
@@ -88,7 +100,7 @@ class Override(NamedTuple):
     without: tuple[str, ...]
     reason: str
     by: str
-    versions: tuple[int, ...] = ()
+    known: bytes | None = None
 
 
 class Certificate(NamedTuple):
@@ -96,8 +108,6 @@ class Certificate(NamedTuple):
 
     hash: of all rows in their order. members: how many rows.
     agents: which ones had to agree, or how many where their names are too long to be kept.
-    order: what orders the rows, on a ring with shards: those of all shards are merged by it, also
-        after the board has changed.
     score_format: how to show the rows' scores, also after the board has changed.
     absent: the unreachable agents that a deadline excluded. None unless it was proposed as a vote.
     """
@@ -106,14 +116,14 @@ class Certificate(NamedTuple):
     hash: bytes
     members: int
     agents: tuple[str, ...] | int
-    order: Order | None = None
     score_format: ScoreFormat = INTEGERS
     absent: tuple[str, ...] | None = None
 
     def packed(self, bytes_max: int = BODY_BYTES_MAX) -> bytes:
         """The body of its cell. Only the names in `absent` can make it exceed `bytes_max`."""
         score_format = None if self.score_format.plain else msgspec.to_builtins(self.score_format)
-        fields = [self.hash, self.members, self.agents, self.order, score_format, self.absent]
+        # Older versions stored a shard's sort order in the fourth field.
+        fields = [self.hash, self.members, self.agents, None, score_format, self.absent]
         while fields[-1] is None:
             fields.pop()
         data: bytes = msgpack.packb(fields)
@@ -134,17 +144,34 @@ def versioned_key(kind: Kind, space: bytes, version: int, agent: str) -> Key:
     return (MARKS_SPACE, space, kind.to_bytes() + version.to_bytes(VERSION_BYTES) + agent.encode())
 
 
-def frozen_body(digest: bytes, hash_: bytes, score_format: ScoreFormat) -> bytes:
-    """The body of a frozen mark: the digest, the score format unless it is plain, and the hash.
+class FrozenCopy(NamedTuple):
+    """What a frozen mark records for the certificate: the board or the ring may change before it.
 
-    The format is stored because the board may be reset before the window is certified.
+    agents: as in a certificate. None on a ring without shards, where all of them have to freeze.
     """
-    return digest + (b"" if score_format.plain else msgspec.msgpack.encode(score_format)) + hash_
+
+    hash: bytes
+    score_format: ScoreFormat = INTEGERS
+    agents: tuple[str, ...] | int | None = None
 
 
-def frozen_copy(mark: bytes) -> tuple[bytes, ScoreFormat]:
-    """The hash and score format in a `frozen_body`."""
-    return mark[-HASH_BYTES:], _format_in(body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
+def frozen_body(digest: bytes, copy: FrozenCopy) -> bytes:
+    """The body of a frozen mark: the digest, a map of the format and the agents, and the hash."""
+    fields = {} if copy.score_format.plain else msgspec.to_builtins(copy.score_format)
+    if copy.agents is not None:
+        fields["agents"] = copy.agents
+    mark = digest + (msgspec.msgpack.encode(fields) if fields else b"") + copy.hash
+    if len(mark) > BODY_BYTES_MAX and isinstance(copy.agents, tuple):
+        return frozen_body(digest, copy._replace(agents=len(copy.agents)))
+    return mark
+
+
+def frozen_copy(mark: bytes) -> FrozenCopy:
+    """Decode a `frozen_body`."""
+    fields = body.unpack(mark[DIGEST_BYTES:-HASH_BYTES])
+    agents = fields.pop("agents", None) if isinstance(fields, dict) else None
+    named = _agents_in(agents) if isinstance(agents, list | int) else None
+    return FrozenCopy(mark[-HASH_BYTES:], _format_in(fields), named)
 
 
 def vote_body(digest: bytes, certificate: Certificate) -> bytes:
@@ -155,18 +182,19 @@ def vote_body(digest: bytes, certificate: Certificate) -> bytes:
 
 def vote_in(mark: bytes) -> Certificate | None:
     """The certificate in a `vote_body`; None for any other frozen mark."""
-    return _certificate_in(0, body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]))
+    match content := body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]):
+        case [_, _, _, list(), *_]:
+            return None  # an older version's vote for the rows of one shard
+    return _certificate_in(0, content)
 
 
-def override_body(
-    without: Iterable[str], reason: str, by: str, versions: tuple[int, ...] = ()
-) -> bytes:
-    """The body of an override's cell.
+def override_body(without: Iterable[str], reason: str, by: str, known: bytes | None) -> bytes:
+    """The body of an override's cell. Older versions read per-shard versions from the empty list.
 
     Raises:
         Malformed: it is too long.
     """
-    fields = [sorted(without), reason, by, *([versions] if versions else [])]
+    fields = [sorted(without), reason, by, *([] if known is None else [[], known])]
     return body.pack(fields, "without and reason", BODY_BYTES_MAX)
 
 
@@ -176,7 +204,7 @@ class Final:
 
     digests, frozen: by agent. overrides, certificates: by (version, agent); of a certificate also
     the time at which its agent has certified it. omissions: (version, omitted agent).
-    discarded: whether cells were deleted without a certificate.
+    returns: by version, since when all shards have the entries of the agents that it excludes.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     """
 
@@ -185,7 +213,7 @@ class Final:
     overrides: dict[tuple[int, str], Override] = field(default_factory=dict)
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
     omissions: set[tuple[int, str]] = field(default_factory=set)
-    discarded: bool = False
+    returns: dict[int, int] = field(default_factory=dict)
     absent: tuple[str, ...] = ()
 
     def take(self, slot: bytes, value: Value) -> None:
@@ -200,22 +228,20 @@ class Final:
             return
         version = int.from_bytes(slot[1 : 1 + VERSION_BYTES])
         name = slot[1 + VERSION_BYTES :].decode(errors="replace")
-        if kind == Kind.CERTIFICATE and name.startswith(OMITTED):
-            self.omissions.add((version, name.removeprefix(OMITTED)))
-            return
-        if name == OMITTED:
-            self.discarded = True
-            return
         content = body.unpack(value[2])
-        if kind == Kind.OVERRIDE:
+        if kind in (Kind.OVERRIDE, Kind.SHARDED_OVERRIDE):
             match content:
                 case [list(without), str(reason), str(by), *more]:
+                    known = next((each for each in more if isinstance(each, bytes)), None)
                     names = tuple(map(str, without))
                     self.overrides[version, name] = Override(
-                        version, minor, names, reason, by, _versions_in(more)
+                        version, minor, names, reason, by, known
                     )
-            return
-        if (certificate := _certificate_in(version, content)) is not None:
+        elif name.startswith(OMITTED):
+            self.omissions.add((version, name.removeprefix(OMITTED)))
+        elif name == RETURNED:
+            self.returns[version] = minor
+        elif (certificate := _certificate_in(version, content)) is not None:
             self.certificates[version, name] = (minor, certificate)
 
     @property
@@ -244,14 +270,42 @@ class Final:
 
     @property
     def conflict(self) -> bool:
-        """Whether the newest version has different certificates, or omits an agent with entries.
+        """Whether the newest version competes with another list, or omits an agent with entries."""
+        newest = self.in_force
+        if newest is None:
+            return False
+        if any(version == newest.version for version, _ in self.omissions):
+            return True
+        return not all(self._replaces(newest, other) for other in self.lists)
 
-        Of an older version that is history: a revision has made one of them.
-        """
-        certified = {certificate[:2] for _, certificate in self.certificates.values()}
-        newest = max((version for version, _ in certified), default=0)
-        incomplete = bool(certified) and any(version == newest for version, _ in self.omissions)
-        return incomplete or sum(version == newest for version, _ in certified) > 1
+    def _replaces(self, newest: Certificate, other: Certificate) -> bool:
+        """Whether an operator or an agent of the newest version knew of another list."""
+        if other.hash == newest.hash:
+            return True
+        if other.version == newest.version:
+            return False
+        later = [each for each in self.overrides.values() if each.version > other.version]
+        later = [each for each in later if each.version <= newest.version]
+        prefix = other.hash[:KNOWN_BYTES]
+        if not later or any(each.known is None or prefix in each.known for each in later):
+            return True
+        signers = {
+            name for (_, name), (_, its) in self.certificates.items() if its[:2] == other[:2]
+        }
+        if isinstance(newest.agents, tuple):
+            return not signers.isdisjoint(newest.agents)
+        return not signers <= {*max(later).without}
+
+    @property
+    def lists(self) -> list[Certificate]:
+        """One certificate for each version and hash, newest first."""
+        unique = {its[:2]: its for _, (_, its) in sorted(self.certificates.items())}
+        return [unique[key] for key in sorted(unique, reverse=True)]
+
+    @property
+    def known(self) -> bytes:
+        """What an override that begins now records as `known`."""
+        return b"".join(each.hash[:KNOWN_BYTES] for each in self.lists[:KNOWN_MAX])
 
     def omits(self, certificate: Certificate, agent: str) -> bool:
         """Whether a certificate was made without an agent that no override or deadline excluded."""
@@ -318,7 +372,7 @@ class Final:
     def returned_ms(self) -> int:
         """When the last agent that the final was made without has certified it; 0 without any."""
         times = (self.certificates.get((self.version, name), (0,))[0] for name in self.excluded)
-        return max(times, default=0)
+        return max((*times, self.returns.get(self.version, 0)))
 
     def state(self, agent: str) -> Literal["settled", "frozen", "certified"] | None:
         """How far one agent is, in the API's words; None while it is open."""
@@ -329,11 +383,12 @@ class Final:
         return None if self.said(Kind.DIGEST, agent) is None else "settled"
 
 
-def final_of(slots: Iterable[tuple[bytes, Value]]) -> Final:
+def final_of(slots: Iterable[tuple[bytes, Value]], shard: int | None = None) -> Final:
     """The final from the cells of a window's member in the marks' space."""
-    final = Final()
+    final, ignored = Final(), SHARDED_KINDS.values() if shard is None else SHARDED_KINDS.keys()
     for slot, value in slots:
-        final.take(slot, value)
+        if slot[0] not in ignored:
+            final.take(slot, value)
     return final
 
 
@@ -417,12 +472,13 @@ def rewards_in(definition: Definition) -> Rewards | None:
 def _certificate_in(version: int, content: object) -> Certificate | None:
     match content:
         case [bytes(hash_), int(members), list() | int() as agents, *more] if 0 <= members < 2**53:
-            named = agents if isinstance(agents, int) else tuple(map(str, agents))
-            order, score_format = _order_in(more), _format_in(*more[1:2])
-            return Certificate(
-                version, hash_, members, named, order, score_format, _absent_in(more)
-            )
+            score_format, absent = _format_in(*more[1:2]), _absent_in(more)
+            return Certificate(version, hash_, members, _agents_in(agents), score_format, absent)
     return None
+
+
+def _agents_in(agents: list[object] | int) -> tuple[str, ...] | int:
+    return agents if isinstance(agents, int) else tuple(map(str, agents))
 
 
 def _absent_in(more: list[object]) -> tuple[str, ...] | None:
@@ -430,22 +486,6 @@ def _absent_in(more: list[object]) -> tuple[str, ...] | None:
         case [_, _, list(absent), *_]:
             return tuple(map(str, absent))
     return None
-
-
-def _order_in(more: list[object]) -> Order | None:
-    match more:
-        case [[str(ties), bool(low), int(b), int(epoch_ms), int(tick_ms)], *_] if (
-            0 <= b < EXACT_BITS and tick_ms in TICKS_MS
-        ):
-            return ties, low, b, epoch_ms, tick_ms
-    return None
-
-
-def _versions_in(more: list[object]) -> tuple[int, ...]:
-    match more:
-        case [list(versions), *_] if all(isinstance(each, int) for each in versions):
-            return tuple(versions)
-    return ()
 
 
 def _format_in(fields: object = None) -> ScoreFormat:
@@ -463,14 +503,17 @@ def certifiable(placed: BoardWindow) -> bool:
     return not counted.series.endless and counted.series.certify
 
 
-def certified_series(catalog: Catalog) -> set[bytes]:
-    """The series that get final standings. A shard sets their marks even without cells."""
+def shared_series(catalog: Catalog) -> set[bytes]:
+    """The series that can get final standings, whatever their `certify` is now.
+
+    Every shard closes them even without cells, and shard 0 decides when their windows expire.
+    """
     return {
         counted.marks
         for board in catalog
         if not board.scoring.sketched
         for counted in board.counted
-        if counted.shown and counted.series.certify and not counted.series.endless
+        if counted.shown and not counted.series.endless
     }
 
 
@@ -482,6 +525,8 @@ def content_digest(
     hidden: int,
     total: int,
     rewards: Rewards | None = None,
+    *,
+    is_sharded: bool = False,
 ) -> bytes:
     """The digest that an agent says of its standings: 32 bytes.
 
@@ -490,11 +535,14 @@ def content_digest(
         key: with which names are hashed in the final's rows.
         hidden: the sum of the digests of those that are banned on the board (bans.py).
         total: the sum of the standings' digests (final_rows.py).
+        is_sharded: the same rows then have another hash than before the first split.
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
     if rewards is not None:
         fields.append(rewards.packed())
+    if is_sharded:
+        fields.append(True)
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()
 
 

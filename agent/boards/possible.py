@@ -92,6 +92,8 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.FROZEN: (_COUNTS, _COUNTS),
     Kind.OVERRIDE: (_COUNTS, _TIMES),
     Kind.CERTIFICATE: (_COUNTS, _TIMES),
+    Kind.SHARDED_OVERRIDE: (_COUNTS, _TIMES),
+    Kind.SHARDED_CERTIFICATE: (_COUNTS, _TIMES),
     Kind.ERASURE: ((0, 2), _TIMES),
 }
 
@@ -136,8 +138,10 @@ _CHECKS: dict[Kind, Callable[[Row], bool]] = {
     Kind.DEFINITION: lambda row: row.major & 2**32 - 1 <= VERSION_MAX,
     Kind.INCARNATION: lambda row: len(row.slot) != 9 or row.slot[1] < 128,  # 63 bits, as stored
     Kind.AGENT: lambda row: row.major <= EPOCH_MAX or row.minor == Status.REMOVED,
-    Kind.OVERRIDE: lambda row: int.from_bytes(row.slot[1:5]) <= VERSION_MAX,
-    Kind.CERTIFICATE: lambda row: int.from_bytes(row.slot[1:5]) <= VERSION_MAX,
+    **dict.fromkeys(
+        (Kind.OVERRIDE, Kind.CERTIFICATE, Kind.SHARDED_OVERRIDE, Kind.SHARDED_CERTIFICATE),
+        lambda row: int.from_bytes(row.slot[1:5]) <= VERSION_MAX,
+    ),
 }
 
 # By the first byte of a slot, for the hot path.

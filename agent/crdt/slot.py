@@ -52,6 +52,8 @@ class Kind(IntEnum):
     ACK = ord("a")
     OVERRIDE = ord("o")  # name: an operator's word on a window's final, by version and agent
     CERTIFICATE = ord("Z")  # name: the final of a window, by version and agent
+    SHARDED_OVERRIDE = ord("w")  # name: both on a sharded ring, for all of its shards
+    SHARDED_CERTIFICATE = ord("W")
     ERASURE = ord("E")  # one: the tombstone of an erased name
 
 

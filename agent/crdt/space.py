@@ -117,7 +117,7 @@ PROFILES_SPACE = own_space("~profiles")
 """Profiles; a member is a board's member. Unlike the others, it is divided among the shards."""
 
 TIES_SPACE = own_space("~ties")
-"""Positions of erased rows in final standings; a member is a row's member digest."""
+"""Positions of erased rows in per-shard final standings; only their conversion reads them."""
 
 
 def is_own(space: bytes) -> bool:

@@ -3,7 +3,7 @@
 One loop, woken by commits and by a timer, carries out what agent/finals/steps.py decides for each
 closed window: sum the digests of its standings, publish the digest, copy the standings, publish
 that the copy is frozen, certify; or fetch the rows of a certificate that a peer made. All writes
-are operations in the commit queue.
+are operations in the commit queue. On a sharded ring only shard 0 does this, for all shards.
 
 An agent publishes nothing while it may miss what it once knew, or while its clock is off. A final
 that was certified is never changed: what comes later is listed beside it.
@@ -15,7 +15,8 @@ import asyncio
 import secrets
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import is_not
@@ -24,15 +25,22 @@ import structlog
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.finals import Final, Step, rewards_in
+from agent.boards.final_blockers import Lack
+from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
-from agent.errors import TallyringError
+from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals.changes import FinalChanges
-from agent.finals.copies import Copies, Fetch
-from agent.finals.deadline import absent_agents, overdue_series, with_deadline
-from agent.finals.indexer import Indexer
-from agent.finals.standings import NOTHING_LATE, LateList
+from agent.finals.conversion.converter import Converter
+from agent.finals.deadline import with_deadline
+from agent.finals.expiry import collected_of, has_returned, shared_expiry
+from agent.finals.late import LateChanges
+from agent.finals.making import ListMaker
+from agent.finals.other_shards import OtherShards
+from agent.finals.own_part import OwnPart
+from agent.finals.parts import Part, outdated_agents
+from agent.finals.peer_calls import FinalCalls
+from agent.finals.shard_calls import SHARD_CHUNK, PartQuery, Report, Survey
 from agent.finals.steps import (
     Action,
     CopyStandings,
@@ -46,15 +54,21 @@ from agent.finals.steps import (
     closed_windows,
     follow,
     gets_final,
+    is_undecided,
+    may_say,
     next_action,
     waits,
 )
-from agent.replica.final_marks import MakeHashKey, MarkOmission
+from agent.finals.supply import Need, Supply
+from agent.gossip.peers import Peers
+from agent.region.shard_client import Shards
+from agent.replica.final_marks import AddMarks, MakeHashKey, omission_cell, return_cell
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
-from agent.store.commit_queue import CommitQueue
+from agent.retention.due import SharedExpiry, awaits_return
 from agent.store.committer import Commit
-from agent.store.finals import Held, final_in, held_of
+from agent.store.final_list import Held
+from agent.store.finals import final_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -63,9 +77,9 @@ logger = structlog.get_logger()
 WINDOWS_AT_ONCE = 16
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
-STEPS = {MakeKey: "make_key", SumStandings: "sum", CopyStandings: "copy", FetchRows: "fetch"}
+STEPS = {MakeKey: "make_key", SumStandings: "sum", CopyStandings: "copy"}
 FIND_REST_TIMES = 10  # the pause after a look at all windows, as a multiple of its time
-LATE_EVERY_S = 1.0  # between two comparisons of finals with live standings
+REST_MAX_S = 5.0  # after a survey, which may only have waited for a shard
 
 
 @dataclass(slots=True)
@@ -104,103 +118,87 @@ class FinalsStatus:
     trouble: str
 
 
-@dataclass(frozen=True, slots=True)
-class Deadlines:
-    """What certification by deadline needs from the rest of the agent.
-
-    confirmed_ms: the boards' time; None while it is not confirmed.
-    unreachable: the names of the peers that are unreachable now.
-    windows_elsewhere: for some series, the windows that only other shards may have entries for.
-    """
-
-    confirmed_ms: Callable[[], int | None]
-    unreachable: Callable[[], Collection[str]]
-    windows_elsewhere: Callable[[Collection[bytes]], Awaitable[set[bytes]]]
-
-
 class Certifier:
-    """Certifies finals until it is cancelled.
+    """Certifies finals until it is cancelled, and runs the components that this needs.
 
     Args:
-        queue: where everything is submitted, and the newest state is found.
-        readers: of its own: scans of whole windows take their time.
-        promises: whether this agent may publish anything now: its clock is right.
-        fetch: gets chunks of finals from peers.
-        interval_s: how often to look when nothing wakes it.
-        awaited_seeds: returns the seeds that may be unknown agents. Only an override is certified
-            while there are any.
-        has_shards: whether the ring has other shards.
-        deadlines: without it, no agent is ever excluded by a deadline.
+        readers, scans: of its own, for brief reads and for whole windows.
+        confirmed_ms: the boards' time; None while it is not confirmed.
     """
 
     def __init__(
         self,
-        queue: CommitQueue,
+        peers: Peers,
+        shards: Shards,
+        calls: FinalCalls,
         readers: Readers,
-        promises: Callable[[], bool],
-        fetch: Fetch,
-        interval_s: float,
-        *,
-        awaited_seeds: Callable[[], Sequence[str]] = tuple,
-        has_shards: bool = False,
-        deadlines: Deadlines | None = None,
+        scans: Readers,
+        cutoff: Cutoff,
+        confirmed_ms: Callable[[], int | None],
     ) -> None:
-        self._queue = queue
-        self._readers = readers
-        self._promises = promises
-        self._awaited_seeds = awaited_seeds
-        self._interval_s = interval_s
-        self._has_shards = has_shards
-        self._deadlines = deadlines
-        self._elsewhere: set[bytes] = set()  # overdue windows of other shards, already attended
-        self._shards_loop = BackgroundLoop(
-            "certifying_empty_shard", self._find_elsewhere, retry_s=interval_s
-        )
-        self.cutoff = Cutoff(lambda: queue.state, lambda: None)  # replaced by the collector's
-        self._copies = Copies(queue, readers, fetch)
-        self.indexer = Indexer(readers, self.fetch_again)
+        self._peers, self._shards, self._calls, self._readers = peers, shards, calls, readers
+        self._scans, self._cutoff, self._confirmed_ms = scans, cutoff, confirmed_ms
+        self._queue = queue = peers.queue
+        self._interval_s = interval_s = peers.config.keeping.interval_s
+        self.lists = readers.store.lists
         self.changes = FinalChanges()
+        self.own = OwnPart(queue, readers, scans, cutoff, calls.unreachable, peers.awaited_seeds)
+        self.others = OtherShards(shards)
+        self.late = LateChanges(queue, scans, shards, self.chunk_of)
+        self.supply = Supply(queue, self.lists, calls, interval_s)
+        self.supply.on_stored = self._stored
+        self.converter = Converter(queue, readers, shards, calls, self.changes, self.supply)
+        self._maker = ListMaker(queue, self.lists, shards, self.own)
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
+        self._survey_loop = BackgroundLoop("surveying_shards", self._survey, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._certificates_read = False
-        # Windows are read and fetched one at a time, to leave room for writes and exchanges.
-        self._working = asyncio.Lock()
+        self._working = asyncio.Lock()  # one window is read at a time, to leave room for writes
         self._all = True  # all windows are looked at in the next round
         self._attend: set[bytes] = set()
         self._look_at = self._rested_at = 0.0
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()
         self._conflicts: set[bytes] = set()
-        self._shard_conflicts: set[bytes] = set()
-        self._late_due, self._late_at = True, 0.0
-        self.counts = CertifyingCounts()
-        # On a manual clock: the real time at which another shard's certificate was first read.
-        self.first_read_ms: dict[bytes, int] = {}
+        self._current: dict[bytes, Held] = {}  # of the windows that have not expired
+        self._excluding: dict[bytes, int] = {}  # the versions that await a return
+        self._obstacles: dict[bytes, str] = {}  # by window, what an operator has to resolve
+        self._shard_error = ""
+        self._counts = CertifyingCounts()
+        self._granted: dict[bytes, str] = {}  # what shard 0 has let expire
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums, and wakes the loop where marks have changed."""
         follow(self._pending, commit)
-        if commit.mended:
-            self._all = self._late_due = True
-            self._loop.wake()
+        self.own.committed(commit)
+        self.late.committed(commit)
+        marks = self.changes.committed(commit)
+        if self._shards.own:
+            return
         for outcome in commit.outcomes:
             for space in outcome.late:
                 self._look_again(space)
-                self._late_due = True
-        for mark in self.changes.committed(commit):
+        for mark in marks:
             self._look_again(mark.member)
-            self._shard_conflicts.discard(mark.member)
-            self._late_due |= mark.slot[0] == Kind.OVERRIDE
         watched = _watched(commit.state)
-        if any(map(is_not, watched, self._seen)):
-            self._seen = watched
-            self._all = self._late_due = True
+        if commit.mended or any(map(is_not, watched, self._seen)):
+            self._seen, self._all = watched, True
             self._loop.wake()
 
     def _look_again(self, space: bytes) -> None:
         self._attend.add(space)
         self._done.discard(space)
         self._loop.wake()
+
+    def _stored(self, held: Held) -> None:
+        self._counts.fetched += 1
+        self._look_again(held.space)
+
+    @property
+    def counts(self) -> CertifyingCounts:
+        """What was done since the start."""
+        self._counts.scans = self.own.scans + self.late.scans
+        return self._counts
 
     def by_state(self) -> Counter[str]:
         """How many closed windows are kept, by how far this agent is with them."""
@@ -210,40 +208,71 @@ class Certifier:
     def status(self) -> FinalsStatus:
         """How many windows wait, and for which agents."""
         now, windows = time.monotonic(), self._pending.values()
-        trouble = self._loop.error
-        if missing := sum(window.is_missing(now) for window in windows):
-            trouble = trouble or (
-                f"no reachable agent has the rows of {missing} certified windows; start an agent"
-                " that has them, restore a backup or run 'tallyring certify --revise'"
-            )
         return FinalsStatus(
             len(windows),
             Counter(name for window in windows for name in window.waits),
             sum(window.fetching for window in windows),
             sum(window.disagrees(now) for window in windows),
-            sum(late.members > 0 for late in self._copies.late.values()),
-            len(self._conflicts | self._shard_conflicts),
-            trouble,
+            len({*self.late.counts(), *dict(self.others.late())}),
+            len(self._conflicts),
+            self._trouble(),
         )
 
-    def report_shard_conflict(self, space: bytes) -> None:
-        """Raise the alarm for certificates of different shards, until the window is revised."""
-        if space not in self._shard_conflicts:
-            self._shard_conflicts.add(space)
-            logger.error("finals_conflict", **window_fields(space))
+    def _trouble(self) -> str:
+        loops = self._loop, self.supply.loop, self.own.loop, self.converter.loop
+        if error := next((loop.error for loop in loops if loop.error), ""):
+            return error
+        if not self._queue.state.caught_up:
+            unreachable = self._calls.unreachable()
+            if unread := ", ".join(each for each in self._peers.unread() if each in unreachable):
+                return (
+                    f"this agent is new or restored, and closes no window until it has read the log"
+                    f" of {unread}; bring {unread} back, run 'tallyring ring remove' if it is lost,"
+                    " or run 'tallyring certify --all --without' with both at another agent"
+                )
+        obstacles = (text for space, text in self._obstacles.items() if space in self._pending)
+        return next(obstacles, "")
 
-    def is_pending(self, space: bytes) -> bool:
-        """Whether this agent is certifying a window."""
-        return space in self._pending
+    def late_members(self, held: Held) -> int:
+        """How many members of all shards differ from a list, as of their last comparisons."""
+        counts = (report.late.get(held.space) for report in self.others.reports)
+        elsewhere = sum(each.members for each in counts if each and each.hash == held.hash)
+        return self.late.of(held).members + elsewhere
 
-    def late_of(self, space: bytes) -> LateList:
-        """The changes that came after a window's final, as of the last comparison."""
-        return self._copies.late.get(space, NOTHING_LATE)
+    def waits_for(self, space: bytes, final: Final) -> list[str]:
+        """The agents that a window waits for, in any shard."""
+        window = self._pending.get(space)
+        return [*waits(space, final, self._queue.state, window.others if window else ()).agents]
 
-    def fetch_again(self, unreadable: Held) -> None:
-        """Have the rows of a copy fetched again, as some of them can't be read."""
-        self._copies.unreadable.add(unreadable)
-        self._loop.wake()
+    async def parts_of(self, space: bytes) -> Sequence[Part]:
+        """A window in the other shards, as of now. Raises `busy` if one does not respond."""
+        (parts,) = await self.others.parts([PartQuery(space)])
+        return parts
+
+    def expiry(self) -> SharedExpiry | None:
+        """Which windows may expire as far as the other shards are concerned; None without any."""
+        if self._shards.own:
+            return SharedExpiry(self._granted)
+        if self._shards.count == 1:
+            return None
+        if not self.converter.is_finished:
+            return SharedExpiry({})
+        return shared_expiry(self._queue.state, self.others.reports, self._pending)
+
+    async def report(self, survey: Survey) -> Report:
+        """Respond to shard 0's survey."""
+        self._granted = survey.collected
+        self.late.expect(survey.lists)
+        return await self.own.report(survey, self.late.counts())
+
+    async def chunk_of(self, held: Held, number: int) -> bytes:
+        """A chunk of a list, from shard 0. Raises `busy` while it is missing or corrupt."""
+        if self._shards.own:
+            return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
+        if (chunk := await asyncio.to_thread(self.lists.chunk, held, number)) is None:
+            self.supply.request(held, Need.CURRENT)
+            raise Unavailable("busy", "the final standings are being fetched")
+        return chunk
 
     async def run(self) -> None:
         """Certify until cancelled.
@@ -251,21 +280,81 @@ class Certifier:
         Raises:
             StoreError: the file itself can't be read any more.
         """
-        async with asyncio.TaskGroup() as loops:
-            loops.create_task(self._readers.watch())
-            loops.create_task(self._loop.run())
-            loops.create_task(self.indexer.loop.run())
-            if self._has_shards:
-                loops.create_task(self._shards_loop.run())
+        loops = [self.own.loop, self.late.loop, self.converter.loop]
+        if not self._shards.own:
+            self.lists.remove_unfinished()
+            loops += [self._loop, self._survey_loop, self.supply.loop]
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._readers.watch())
+                tasks.create_task(self._scans.watch())
+                for loop in loops:
+                    tasks.create_task(loop.run())
+        finally:
+            self.own.close()
+
+    # --- the other shards, and what follows a certificate ---------------------------------------
+
+    async def _survey(self) -> float:
+        """This has its own loop, so that a long copy delays neither expiry nor late changes."""
+        began_s, state = time.monotonic(), self._queue.state
+        self._current = {s: held for s, held in self._current.items() if gets_final(s, state)}
+        self.late.expect(self._current.values())
+        if self._shards.count > 1:
+            with suppress(Unavailable):  # its last report remains true, and status shows the shard
+                await self.survey_shards()
+        await self._add_marks()
+        return max(
+            self._interval_s, min(REST_MAX_S, FIND_REST_TIMES * (time.monotonic() - began_s))
+        )
+
+    async def survey_shards(self) -> None:
+        """Update `others.reports`. Raises `busy` if a shard does not respond."""
+        known, state = self.others.windows(), self._queue.state
+        await self.others.survey(
+            Survey(collected_of(state), [*self._pending], [*self._current.values()])
+        )
+        if self.others.windows() != known:
+            self._all = True
+            self._loop.wake()
+
+    async def _add_marks(self) -> None:
+        """Record the omitted agents that turn out to have entries, and excluded ones' returns."""
+        late = [
+            each for each in (*self.late.counts().items(), *self.others.late()) if each[1].writers
+        ]
+        finals = await self._finals([space for space, _ in late])
+        state, cells = self._queue.state, []
+        for (space, count), final in zip(late, finals, strict=True):
+            certificate = final.in_force
+            if certificate is not None and certificate.hash == count.hash:
+                cells += [
+                    omission_cell(state.shard, space, certificate.version, name)
+                    for name in count.writers
+                    if (certificate.version, name) not in final.omissions
+                    and final.omits(certificate, name)
+                ]
+        if (now_ms := self._confirmed_ms()) is not None:
+            cells += [
+                return_cell(space, version, now_ms)
+                for space, version in self._excluding.items()
+                if has_returned(space, self.others.reports)
+            ]
+        if cells:
+            await self._queue.submit(AddMarks(tuple(cells)))
+
+    async def _finals(self, spaces: Sequence[bytes]) -> list[Final]:
+        return await self._readers.read(partial(_finals_in, spaces)) if spaces else []
+
+    # --- finding windows ------------------------------------------------------------------------
 
     async def _turn(self) -> float:
         try:
             await self.turn()
         except TallyringError:  # the writer is busy, or the file can't be read now
-            self._all = self._late_due = True
+            self._all = True
             raise
-        next_at = self._next_find_at()
-        return (min(next_at, self._late_at) if self._late_due else next_at) - time.monotonic()
+        return self._next_find_at() - time.monotonic()
 
     def _next_find_at(self) -> float:
         return self._rested_at if self._all else self._look_at
@@ -281,6 +370,7 @@ class Certifier:
         if state.ring.was_removed(state.agent):
             self._look_at = time.monotonic() + self._interval_s
             return
+        await self.converter.keep_frozen_copies()
         if time.monotonic() >= self._next_find_at():
             await self._find(state)
         attend, self._attend = sorted(self._attend), set()
@@ -290,71 +380,25 @@ class Certifier:
             except TallyringError:
                 self._attend.update(attend[start:])
                 raise
-        if self._late_due and time.monotonic() >= self._late_at:
-            self._late_due, self._late_at = False, time.monotonic() + LATE_EVERY_S
-            await self._copies.list_late()
-            await self._mark_omissions()
-        for space in await self._copies.drop_unreadable():
-            self._look_again(space)
-        self.counts.scans = self._copies.scans
-
-    async def _mark_omissions(self) -> None:
-        """Record each active agent whose entries are missing from a certificate that omits it."""
-        ring = self._queue.state.ring
-        for space, late in list(self._copies.late.items()):
-            writers = [agent.name for agent in ring.active() if late.writers & {*agent.incs}]
-            if not writers:
-                continue
-            final = await self._readers.read(partial(final_in, space=space))
-            certificate = final.in_force
-            if certificate is None or certificate.hash != self._copies.compared_hash(space):
-                continue
-            for name in writers:
-                is_marked = (certificate.version, name) in final.omissions
-                if not is_marked and final.omits(certificate, name):
-                    await self._queue.submit(MarkOmission(space, certificate.version, name))
+        self.late.expect(self._current.values())
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
-        began = time.monotonic()
+        began, elsewhere = time.monotonic(), self.others.windows()
         self._all, self._look_at = False, began + self._interval_s
         closed = await self._readers.read(
             lambda snapshot: closed_windows(
-                (group[0] for group in state.marks.grouped(snapshot.spaces())), state
+                elsewhere.union(group[0] for group in state.marks.grouped(snapshot.spaces())), state
             )
         )
         self._rested_at = time.monotonic() + FIND_REST_TIMES * (time.monotonic() - began)
         self._done &= closed
         if not self._certificates_read:
-            certified = await self._readers.read(
-                lambda snapshot: snapshot.marked([Kind.CERTIFICATE, Kind.DIGEST])
-            )
-            self._attend.update(certified)
+            kinds = [kind_in(state.shard, each) for each in (Kind.CERTIFICATE, Kind.DIGEST)]
+            self._attend.update(await self._readers.read(lambda snapshot: snapshot.marked(kinds)))
             self._certificates_read = True
         # Windows whose cells were collected meanwhile are among the pending ones alone.
         self._attend |= (closed - self._done) | self._pending.keys()
-
-    async def _find_elsewhere(self) -> float:
-        """Find the overdue windows of other shards: without cells here, they get an empty list.
-
-        This has its own loop, so that a shard that does not respond delays no other window.
-        """
-        now_ms, unreachable = self._outage()
-        series = overdue_series(self._queue.state, now_ms, unreachable)
-        if series and self._deadlines is not None and not self._awaited_seeds():
-            spaces = await self._deadlines.windows_elsewhere(series)
-            state, (now_ms, unreachable) = self._queue.state, self._outage()
-            overdue = {each for each in spaces if absent_agents(each, state, now_ms, unreachable)}
-            for space in overdue - self._elsewhere:
-                self._look_again(space)
-            self._elsewhere = overdue
-        return self._interval_s
-
-    def _outage(self) -> tuple[int | None, Collection[str]]:
-        """The confirmed time and the unreachable agents."""
-        if self._deadlines is None:
-            return None, ()
-        return self._deadlines.confirmed_ms(), self._deadlines.unreachable()
 
     # --- steps ------------------------------------------------------------------------------
 
@@ -364,11 +408,12 @@ class Certifier:
         So they share reads and commits. All of them are looked at again after a failure.
         """
         for _ in range(STEPS_MAX):
+            if self._shards.count > 1:
+                await self._query_shards(spaces)
             state = self._queue.state
-            looks = await self._readers.read(partial(_look_at_all, spaces))
             steps = [
-                self._step(space, final, held, state)
-                for space, (final, held) in zip(spaces, looks, strict=True)
+                self._step(space, final, state)
+                for space, final in zip(spaces, await self._finals(spaces), strict=True)
             ]
             results = await asyncio.gather(*steps, return_exceptions=True)
             for result in results:
@@ -379,50 +424,128 @@ class Certifier:
                 return
         self._attend.update(spaces)
 
-    async def _step(
-        self, space: bytes, final: Final, held: Mapping[bytes, int], state: State
-    ) -> bool:
+    async def _query_shards(self, spaces: Sequence[bytes]) -> None:
+        """Update what the other shards say about the undecided windows."""
+        state, queries = self._queue.state, []
+        for space, final in zip(spaces, await self._finals(spaces), strict=True):
+            window = self._pending.setdefault(space, PendingWindow(others=None))
+            if is_undecided(space, final, state):
+                needs_total = may_say(space, self._with_deadline(final, space, window), state)
+                cutoff_s = self._cutoff.time_for(space, final.version)
+                queries.append(PartQuery(space, final.version, needs_total, cutoff_s))
+            else:
+                window.others = None
+        try:
+            results: Sequence[Sequence[Part] | None] = await self.others.parts(queries)
+        except Unavailable as error:
+            results, self._shard_error = [None] * len(queries), words_of(error)
+        else:
+            self._shard_error = ""
+        for query, parts in zip(queries, results, strict=True):
+            self._pending[query.space].others = parts
+
+    def _with_deadline(self, final: Final, space: bytes, window: PendingWindow) -> Final:
+        state, now_ms = self._queue.state, self._confirmed_ms()
+        unreachable = self._calls.unreachable()
+        return with_deadline(final, space, state, now_ms, unreachable, window.others or ())
+
+    async def _step(self, space: bytes, final: Final, state: State) -> bool:
         """Take the next step of one window; returns whether another may follow at once."""
-        window = self._pending.setdefault(space, PendingWindow())
-        self._check_conflict(space, final)
-        seeds = self._awaited_seeds() if final.override is None else ()
-        now_ms, unreachable = self._outage()
-        final = with_deadline(final, space, state, now_ms, unreachable)
-        state = self.cutoff.state_for(space, final.version, state)
+        window, held = self._pending.setdefault(space, PendingWindow()), self.lists.of(space)
+        self._note_certificates(space, final, held, state)
+        final = self._with_deadline(final, space, window)
+        seeds = self._peers.awaited_seeds() if final.override is None else ()
+        is_paused = self.converter.pauses(space)
+        state = self._cutoff.state_for(space, final.version, state)
         action = next_action(
             space,
             window,
             final,
             held,
             state,
-            promises=self._promises() and not seeds,
-            has_shards=self._has_shards,
-            unreachable=unreachable,
+            promises=self._confirmed_ms() is not None and not seeds and not is_paused,
+            unreachable=self._calls.unreachable(),
         )
         window.fetching = isinstance(action, FetchRows)
+        self._note_obstacle(space, window, final, action)
         match action:
             case Finish(kept):
-                await self._copies.discard(space, kept)
+                await self._keep_only(space, kept)
                 self._pending.pop(space, None)
                 self._done.add(space)
-                self.cutoff.finished(space)
+                self._cutoff.finished(space)
+                return False
+            case FetchRows(certificate):
+                is_vote = final.in_force is None
+                self.supply.request(
+                    _held(space, certificate), Need.URGENT if is_vote else Need.CURRENT
+                )
                 return False
             case Wait():
                 _note_wait(window, final, state, space)
                 if final.in_force is None and not gets_final(space, state):
                     self._pending.pop(space, None)
-                    self.cutoff.finished(space)
+                    self._cutoff.finished(space)
                 return False
             case SumStandings() | CopyStandings() | Say():
-                self.cutoff.attempted(space, final.version)
+                self._cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
 
-    def _check_conflict(self, space: bytes, final: Final) -> None:
+    def _note_certificates(
+        self, space: bytes, final: Final, held: Collection[bytes], state: State
+    ) -> None:
+        """Track what follows from a window's certificates, and request its missing lists."""
+        for certificate in final.lists:
+            if certificate.hash not in held:
+                self.supply.request(_held(space, certificate), Need.EARLIER)
+        current = final.in_force
+        if current is not None and current.hash in held and gets_final(space, state):
+            self._current[space] = _held(space, current)
+        if final.certified_by(()) and gets_final(space, state) and awaits_return(final, state):
+            self._excluding[space] = final.version
+        else:
+            self._excluding.pop(space, None)
         if not final.conflict:
             self._conflicts.discard(space)
         elif space not in self._conflicts:
             self._conflicts.add(space)
             logger.error("finals_conflict", **window_fields(space))
+
+    def _note_obstacle(
+        self, space: bytes, window: PendingWindow, final: Final, action: Action
+    ) -> None:
+        """Record why a window cannot proceed, unless the status of the peers explains that."""
+        state, others, text = self._queue.state, window.others, ""
+        if isinstance(action, FetchRows) and self.supply.is_overdue(
+            _held(space, action.certificate)
+        ):
+            text = (
+                "no reachable agent has the rows of a certified window; start an agent that has"
+                " them, restore a backup or run 'tallyring certify --revise'"
+            )
+        elif isinstance(action, Wait) and is_undecided(space, final, state):
+            outdated = outdated_agents(state, others or ())
+            lack, agents = waits(space, final, state, others)
+            if outdated:
+                text = f"a sharded ring certifies nothing until it is upgraded: {_named(outdated)}"
+            elif others is None:
+                text = self._shard_error
+            elif final.absent and lack == Lack.CLOSE:
+                text = (
+                    f"a deadline has passed, but {_named(agents)} has not closed the window; see"
+                    " its status, or run 'tallyring certify --all --without' for"
+                    f" {_named({*agents, *final.absent})}"
+                )
+        if text:
+            self._obstacles[space] = text
+        else:
+            self._obstacles.pop(space, None)
+
+    async def _keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
+        """Delete the lists of a window that were not certified."""
+        self.supply.keep_only(space, hashes)
+        if self.lists.of(space).keys() - {*hashes}:
+            await asyncio.to_thread(self.lists.keep_only, space, hashes)
 
     async def _take(
         self, action: Action, space: bytes, window: PendingWindow, state: State
@@ -436,56 +559,40 @@ class Certifier:
             match action:
                 case MakeKey():
                     await self._queue.submit(MakeHashKey(secrets.token_bytes(KEY_BYTES)))
-                case SumStandings(placed):
-                    digest_sum = window.begin_sum(state, placed)
-                    summed = await self._copies.sum_of(placed, state)
-                    digest_sum.read(summed.total, summed.lsn)
+                case SumStandings():
+                    await self.own.sum(space, window, state)
                 case CopyStandings(digest=digest, final=final):
-                    await self._copies.discard(space, final.hashes)  # copies of former digests
-                    copied = await self._copies.make(action)
+                    await self._keep_only(space, final.hashes)  # copies of former digests
+                    copied = await self._maker.make(action)
                     window.copied = {} if copied is None else {digest: copied}
                     return copied is not None
-                case FetchRows(certificate):
-                    fetched = await self._copies.get(space, certificate)
-                    since = window.missing_since or time.monotonic()
-                    window.missing_since = None if fetched else since
-                    self.counts.fetched += fetched
-                    self._late_due = self._late_due or fetched
-                    return fetched
         return True
 
     async def _say(self, action: Say, window: PendingWindow) -> bool:
         stored = bool((await self._queue.submit(action.mark)).changed)
         window.said(action.step, stored=stored)
         if action.certificate is None:
-            self.counts.frozen += stored and action.step == Step.FREEZE
-            self.counts.thawed += action.step == Step.THAW
+            self._counts.frozen += stored and action.step == Step.FREEZE
+            self._counts.thawed += action.step == Step.THAW
             return stored
         if stored:
-            self.counts.certified += 1
-            self._late_due = True  # what was late for an older version may be in this one
+            self._counts.certified += 1
             version, hash_ = action.certificate.version, action.certificate.hash.hex()
-            logger.info(
-                "final_certified",
-                **window_fields(action.mark.space),
-                version=version,
-                hash=hash_,
-            )
-            placed = self._queue.state.catalog.placed(action.mark.space)
-            if placed is not None and rewards_in(placed.definition):
-                certificate = action.certificate
-                self.indexer.request(Held(placed.space, certificate.hash, certificate.members))
+            fields = window_fields(action.mark.space)
+            logger.info("final_certified", **fields, version=version, hash=hash_)
         return True
 
 
-def _look_at_all(
-    spaces: Sequence[bytes], snapshot: SqliteSnapshot
-) -> list[tuple[Final, dict[bytes, int]]]:
-    """What is said about each window's final, and by hash the rows of its complete copies."""
-    return [
-        (final_in(snapshot, space), {held.hash: held.members for held in held_of(snapshot, space)})
-        for space in spaces
-    ]
+def _held(space: bytes, certificate: Certificate) -> Held:
+    return Held(space, certificate.hash, certificate.members)
+
+
+def _named(agents: Collection[str]) -> str:
+    return ", ".join(sorted(agents))
+
+
+def _finals_in(spaces: Sequence[bytes], snapshot: SqliteSnapshot) -> list[Final]:
+    return [final_in(snapshot, space) for space in spaces]
 
 
 def _note_wait(window: PendingWindow, final: Final, state: State, space: bytes) -> None:
@@ -493,7 +600,7 @@ def _note_wait(window: PendingWindow, final: Final, state: State, space: bytes) 
     window.state = final.state(state.agent) or "closed"
     kind = Kind.FROZEN if final.said(Kind.FROZEN, state.agent) else Kind.DIGEST
     digests = {name: final.said(kind, name) for name in final.required(state.ring.names())}
-    window.waits = waits(space, final, state).agents
+    window.waits = waits(space, final, state, window.others).agents
     if kind == Kind.FROZEN or not all(digests.values()) or len(set(digests.values())) == 1:
         window.differ_since = None
         return

@@ -11,10 +11,11 @@ The concurrent outcomes are listed in docs/guides/final-standings.md.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from agent.boards.finals import HASH_BYTES, Certificate, Final, vote_in
+from agent.finals.parts import Part, stranded
 from agent.replica.state import State
 
 
@@ -31,41 +32,31 @@ def deadline_ms(space: bytes, state: State) -> int | None:
     return placed.closes_ms + after_ms
 
 
-def absent_agents(
-    space: bytes, state: State, now_ms: int | None, unreachable: Collection[str]
-) -> tuple[str, ...]:
-    """The agents to leave out of a window now; `now_ms` is None if the time is not confirmed."""
-    due_ms = deadline_ms(space, state)
-    if due_ms is None or now_ms is None or now_ms < due_ms:
-        return ()
-    return _minority(state, unreachable)
-
-
 def with_deadline(
-    final: Final, space: bytes, state: State, now_ms: int | None, unreachable: Collection[str]
+    final: Final,
+    space: bytes,
+    state: State,
+    now_ms: int | None,
+    unreachable: Collection[str],
+    others: Sequence[Part] = (),
 ) -> Final:
-    """The final as this agent pursues it now. An operator's override takes precedence."""
-    absent = () if final.version else absent_agents(space, state, now_ms, unreachable)
-    return replace(final, absent=absent) if absent else final
+    """The final as this agent pursues it now. An operator's override takes precedence.
 
+    An agent that one shard cannot reach is left out in all, if each of them keeps a majority.
 
-def overdue_series(state: State, now_ms: int | None, unreachable: Collection[str]) -> set[bytes]:
-    """The series in which `absent_agents` may leave someone out."""
-    if now_ms is None or not _minority(state, unreachable):
-        return set()
-    return {
-        counted.marks
-        for board in state.catalog
-        for counted in board.counted
-        if counted.series.certify_after_ms is not None
-    }
-
-
-def _minority(state: State, unreachable: Collection[str]) -> tuple[str, ...]:
-    """The unreachable agents, if the others are a majority."""
-    agents = state.ring.names()
-    absent = tuple(sorted(name for name in agents if name in unreachable))
-    return absent if is_majority(len(agents) - len(absent), len(agents)) else ()
+    Args:
+        now_ms: None if the time is not confirmed.
+    """
+    due_ms = deadline_ms(space, state)
+    if final.version or due_ms is None or now_ms is None or now_ms < due_ms:
+        return final
+    absent = {name for name in state.ring.names() if name in unreachable}
+    absent.update(*(part.unreachable for part in others))
+    absent |= stranded(state.ring, others, absent)
+    for agents in (state.ring.names(), *(part.regions for part in others)):
+        if not is_majority(len({*agents} - absent), len(agents)):
+            return final
+    return replace(final, absent=tuple(sorted(absent)))
 
 
 def elected(votes: Mapping[str, bytes], agents: int) -> Certificate | None:

@@ -8,7 +8,9 @@ peer. A missing or damaged chunk is nil: another peer may have it.
 
 from __future__ import annotations
 
-from agent.boards.final_rows import CHUNK_BYTES_MAX, unpack_chunk
+import asyncio
+
+from agent.boards.final_rows import CHUNK_BYTES_MAX
 from agent.boards.finals import HASH_BYTES
 from agent.errors import ExchangeRefused
 from agent.gossip.client import Client, call_peer
@@ -16,9 +18,12 @@ from agent.gossip.frame import Call, Kind, array, integer, octets, pack, pack_se
 from agent.gossip.peer_connection import SUSPECT_S
 from agent.gossip.peers import Peers
 from agent.limits import SPACE_BYTES_MAX
-from agent.store.finals import chunk_of
-from agent.store.readers import Readers
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.final_list import Held
+from agent.store.old_lists import old_chunk
+
+
+class ChunkMissing(ValueError):
+    """No reachable agent has an intact copy of a chunk."""
 
 
 class FinalCalls:
@@ -27,13 +32,11 @@ class FinalCalls:
     Args:
         peers: what is known of the others.
         client: the sockets.
-        readers: of this agent's file.
     """
 
-    def __init__(self, peers: Peers, client: Client, readers: Readers) -> None:
+    def __init__(self, peers: Peers, client: Client) -> None:
         self._peers = peers
         self._client = client
-        self._readers = readers
         self._last = ""  # who had the last chunk: it has the next one, too
 
     def unreachable(self) -> list[str]:
@@ -78,15 +81,21 @@ class FinalCalls:
         where = octets(space, "final.space", SPACE_BYTES_MAX)
         which = octets(hash_, "final.hash", HASH_BYTES)
         at = integer(number, "final.number", 0)
-        chunk = await self._readers.read(lambda snapshot: _readable(snapshot, where, which, at))
-        return pack([pack_sender(self._peers.me()), chunk])
+        return pack([pack_sender(self._peers.me()), await self.local(where, which, at)])
 
+    async def local(self, space: bytes, hash_: bytes, number: int) -> bytes | None:
+        """A chunk that this agent has, unless it is corrupt."""
+        readers = self._peers.readers
+        lists, chunk = readers.store.lists, None
+        if (members := lists.of(space).get(hash_)) is not None:
+            chunk = await asyncio.to_thread(lists.chunk, Held(space, hash_, members), number)
+        return chunk or await readers.read(
+            lambda snapshot: old_chunk(snapshot.connection, space, hash_, number)
+        )
 
-def _readable(snapshot: SqliteSnapshot, space: bytes, hash_: bytes, number: int) -> bytes | None:
-    """A chunk of a copy, unless it is missing or damaged."""
-    chunk = chunk_of(snapshot, space, hash_, number)
-    try:
-        unpack_chunk(chunk or b"")
-    except ValueError:
-        return None
-    return chunk
+    async def chunk(self, space: bytes, hash_: bytes, number: int) -> bytes:
+        """A chunk from this agent, or else from a peer. Raises ChunkMissing if none has it."""
+        chunk = await self.local(space, hash_, number) or await self.fetch(space, hash_, number)
+        if chunk is None:
+            raise ChunkMissing(f"no reachable agent has chunk {number} of the final standings")
+        return chunk

@@ -7,7 +7,9 @@ beside a large window.
 
 from __future__ import annotations
 
+import heapq
 import sqlite3
+import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from functools import partial
@@ -18,26 +20,26 @@ import msgpack
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import (
     SUM_MODULUS,
-    FinalHash,
     FinalRow,
+    ListHeader,
+    ListPart,
+    Ranked,
     ranked_rows,
     standing_digest,
 )
-from agent.boards.finals import rewards_in
+from agent.boards.finals import order_of, rewards_in
 from agent.boards.groupings import Grouping, groups_in
 from agent.boards.rules.base import Standing
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
+from agent.finals.steps import CopyStandings
 from agent.replica.state import State
+from agent.store.final_list import Paced
 from agent.store.reads import Snapshot
 
 PAGE_CELLS = 250
 LATE_SHOWN_MAX = 1_000
 WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of likes
-
-
-Paced = Callable[[], None]
-"""Called after each page."""
 
 
 def standings(
@@ -102,69 +104,64 @@ def summed(snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -
 
 
 class Ordered:
-    """The sorted standings of a window, best first, on disk until `close`.
+    """The sorted standings of a window in one shard, including banned members.
 
-    Banned members are not among the rows, but in the sum.
+    They stay on disk until `close`, which any thread may call.
     """
 
     def __init__(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> None:
         self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
-        self._placed = placed
-        self.rewards = rewards_in(placed.definition)
-        self.summed = Summed(0, 0, snapshot.newest_lsn)
+        self._lock = threading.Lock()  # closing SQLite during a read crashes the process
         try:
-            self._fill(snapshot, state, pace)
-        except BaseException:  # whatever ended it: the database goes with it
+            self.summed = self._fill(snapshot, placed, state, pace)
+            way = "ASC" if placed.encoding.low else "DESC"
+            self._rows = self._db.execute(
+                f"SELECT * FROM rows ORDER BY score {way}, tie {way}, member {way}"  # noqa: S608 -- constants
+            )
+        except BaseException:
             self._db.close()
             raise
 
-    def _fill(self, snapshot: Snapshot, state: State, pace: Paced) -> None:
-        db, encoding, board = self._db, self._placed.encoding, self._placed.board.name
-        db.execute(
-            "CREATE TABLE rows (score INTEGER, tie INTEGER, reached INTEGER, member BLOB, groups)"
-        )
-        db.execute("BEGIN")
-        total, members = 0, 0
-        for name, standing, groups in standings(snapshot, self._placed, state, pace):
-            total += standing_digest(name, standing, groups)
-            if not state.bans.hides(name, board):
-                members += 1
-                tie = encoding.composite(0, standing.reached_ms)
-                row = (
-                    standing.score,
-                    tie,
-                    standing.reached_ms,
-                    name,
-                    groups and msgpack.packb(groups),
-                )
-                db.execute("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", row)
-        db.execute("COMMIT")
-        self.summed = Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
+    def _fill(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
+        composite, total = placed.encoding.composite, 0
 
-    def rows(self, key: bytes, pace: Paced = lambda: None) -> Iterator[FinalRow]:
-        """The rows of the final, best first."""
-        placed = self._placed
-        way = "ASC" if placed.encoding.low else "DESC"
-        rows = self._db.execute(
-            "SELECT score, reached, member, groups FROM rows"  # noqa: S608 -- constants
-            f" ORDER BY score {way}, tie {way}, member {way}"
-        )
-        shared = placed.encoding.ties == "shared"
-        for number, row in enumerate(ranked_rows(rows, placed.space, key, shared=shared), 1):
-            yield row
-            if number % PAGE_CELLS == 0:
-                pace()
+        def rows() -> Iterator[Ranked]:
+            nonlocal total
+            for name, standing, groups in standings(snapshot, placed, state, pace):
+                total += standing_digest(name, standing, groups)
+                reached_ms, packed = standing.reached_ms, msgpack.packb(groups) if groups else None
+                yield standing.score, composite(0, reached_ms), name, reached_ms, packed
 
-    def hash(self, key: bytes, pace: Paced) -> bytes:
-        """The hash of the final."""
-        digest = FinalHash(self._placed.space, self.rewards)
-        for row in self.rows(key, pace):
-            digest.add(row)
-        return digest.digest()
+        self._db.execute("CREATE TABLE rows (score, tie, member, reached, groups)")
+        self._db.execute("BEGIN")
+        members = self._db.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", rows()).rowcount
+        self._db.execute("COMMIT")
+        return Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
+
+    def page(self, limit: int) -> list[Ranked]:
+        """The next members, best first; fewer than `limit` at the end."""
+        with self._lock:
+            return self._rows.fetchmany(limit)
 
     def close(self) -> None:
         """Remove the database."""
-        self._db.close()
+        with self._lock:
+            self._db.close()
+
+
+def merged_list(
+    copy: CopyStandings, shards: Iterable[Iterable[Ranked]]
+) -> tuple[ListHeader, Iterator[FinalRow]]:
+    """The list of final standings, from the sorted members of every shard."""
+    placed, bans = copy.window, copy.state.bans
+    encoding, rewards = placed.encoding, rewards_in(placed.definition)
+    header = ListHeader(rewards)
+    if copy.state.shard is not None:
+        header = ListHeader(rewards, (ListPart(True, rewards),), order_of(encoding))
+    members: Iterable[Ranked] = heapq.merge(*shards, reverse=not encoding.low)
+    if bans.hidden_sum(placed.board.name):
+        members = (each for each in members if not bans.hides(each[2], placed.board.name))
+    return header, ranked_rows(members, placed.space, copy.key, shared=encoding.ties == "shared")
 
 
 class Late(NamedTuple):

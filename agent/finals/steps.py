@@ -6,7 +6,7 @@ certifier carries its answer out over readers and the commit queue, the simulato
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -19,14 +19,13 @@ from agent.boards.finals import (
     DIGEST_BYTES,
     Certificate,
     Final,
-    Order,
+    FrozenCopy,
     Step,
     certifiable,
     content_digest,
     frozen_body,
     frozen_copy,
     next_step,
-    order_of,
     rewards_in,
     vote_body,
     vote_in,
@@ -34,6 +33,7 @@ from agent.boards.finals import (
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
+from agent.finals.parts import Part, all_agents, are_settled, total_of
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.final_marks import SayFinal
 from agent.replica.state import State
@@ -42,7 +42,6 @@ if TYPE_CHECKING:  # the decisions need no store
     from agent.store.committer import Commit
 
 DISAGREE_S = 300.0  # digests that differ for so long are an alarm
-MISSING_S = 300.0  # rows that no peer has provided for so long are a problem
 
 
 class Copied(NamedTuple):
@@ -96,8 +95,7 @@ class PendingWindow:
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
     fetching: whether the rows of its certificate are not here yet.
-    missing_since: when a fetch of them first failed; by a steady clock.
-    orders: by digest, the order of the standings that were frozen with it.
+    others: what the other shards said last; None if one did not respond.
     """
 
     sum: DigestSum | None = None
@@ -107,8 +105,7 @@ class PendingWindow:
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
     fetching: bool = False
-    missing_since: float | None = None
-    orders: dict[bytes, Order] = field(default_factory=dict)
+    others: Sequence[Part] | None = ()
 
     def begin_sum(self, state: State, placed: BoardWindow | None = None) -> DigestSum:
         """Follow the window's sum from now on; the caller reads it."""
@@ -126,11 +123,6 @@ class PendingWindow:
         """Discard the copy that a step has shown to be out of date."""
         if step == Step.THAW or (step == Step.FREEZE and not stored):
             self.copied.clear()
-
-    def is_missing(self, now_s: float) -> bool:
-        """Whether no peer has provided the rows for too long."""
-        since = self.missing_since
-        return self.fetching and since is not None and now_s - since >= MISSING_S
 
     def disagrees(self, now_s: float) -> bool:
         """Whether digests have differed for too long."""
@@ -184,10 +176,12 @@ class CopyStandings(NamedTuple):
     state: State
     key: bytes
     digest: bytes
+    others: Sequence[Part] = ()
 
     def fits(self, total: int) -> bool:
-        """Whether standings with this sum have the digest."""
-        return digest_now(self.window, self.final, self.state, self.key, total) == self.digest
+        """Whether standings with this sum, over all shards, have the digest."""
+        digest = digest_now(self.window, self.final, self.state, self.key, total, self.others)
+        return digest == self.digest
 
 
 class FetchRows(NamedTuple):
@@ -215,16 +209,15 @@ def next_action(
     state: State,
     *,
     promises: bool = True,
-    has_shards: bool = False,
     unreachable: Collection[str] = (),
 ) -> Action:
     """What an agent does next about a window's final.
 
     Args:
+        pending: on a sharded ring, the caller keeps its `others` current.
         final: what was said about it.
         held: hash -> how many rows, of the complete copies that are here.
         promises: whether this agent may say anything now: its clock is right.
-        has_shards: whether the ring has others: then a certificate says what orders the rows.
         unreachable: the agents whose copies cannot be fetched now.
     """
     final = final if gets_final(space, state) else final.ended()
@@ -235,20 +228,19 @@ def next_action(
                 return MakeKey()
         elif not pending.has_sum(state, placed):
             return SumStandings(placed)
-        else:
-            digest, state = _digest_to_say(placed, final, state, key, pending)
+        elif (total := _total(placed, final, pending)) is not None:
+            digest, state = _digest_to_say(placed, final, state, key, pending, total)
     is_voting = _is_voting(space, final, state)
     if is_voting and not (promises and state.caught_up):
         return Wait()
     if is_voting and (action := _follow_votes(space, final, held, state, unreachable)) is not None:
         return action
     if is_voting and final.said(Kind.FROZEN, state.agent):
-        return _vote_for_frozen(space, pending, final, held, state, digest, has_shards)
-    action = _agreement_step(space, pending, final, held, state, digest, promises, has_shards)
+        return _vote_for_frozen(space, final, held, state)
+    action = _agreement_step(space, pending, final, held, state, digest, promises)
     if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
         assert digest is not None
-        order = pending.orders[digest] if has_shards else None
-        proposal = _certificate(action.mark.said, final, state, held, order)
+        proposal = _certificate(action.mark.said, final, state, held)
         vote = vote_body(digest, proposal._replace(absent=final.absent))
         if len(vote) > BODY_BYTES_MAX:  # too many absent agents to name
             return Wait()
@@ -264,7 +256,6 @@ def _agreement_step(
     state: State,
     digest: bytes | None,
     promises: bool,
-    has_shards: bool,
 ) -> Action:
     """The action for `next_step`, by which all required agents agree on one copy."""
     placed, key = state.catalog.placed(space), state.erased.key
@@ -282,7 +273,7 @@ def _agreement_step(
             assert placed is not None
             assert key is not None
             assert digest is not None
-            return CopyStandings(placed, final, state, key, digest)
+            return CopyStandings(placed, final, state, key, digest, pending.others or ())
         case Step.THAW:
             return Say(step, SayFinal(space, Kind.FROZEN, final.version, b""))
         case Step.ADOPT if not promises and state.agent in final.excluded:
@@ -291,7 +282,8 @@ def _agreement_step(
             assert final.in_force is not None
             return _say_certificate(step, space, final.in_force)
         case Step.CERTIFY:
-            return _certify(space, pending, final, held, state, digest, has_shards)
+            mine = final.said(Kind.FROZEN, state.agent) or b""
+            return _say_certificate(step, space, _certificate(mine, final, state, held))
         case Step.SAY | Step.FREEZE:
             assert digest is not None
             pending.bans = state.bans
@@ -320,12 +312,12 @@ def _follow_votes(
             return FetchRows(winner)
         return _say_certificate(Step.CERTIFY, space, winner)
     mine = final.said(Kind.FROZEN, state.agent)
-    if mine and frozen_copy(mine)[0] not in held and [*votes.values()].count(mine) < 2:
+    if mine and frozen_copy(mine).hash not in held and [*votes.values()].count(mine) < 2:
         # A restore has lost the rows, and no other agent has voted for them.
         return Say(Step.THAW, SayFinal(space, Kind.FROZEN, 0, b""))
     if state.agent in votes or not gets_final(space, state):
         return Wait()
-    vote = vote_to_join(votes, frozen_copy(mine)[0] if mine else None, held, unreachable)
+    vote = vote_to_join(votes, frozen_copy(mine).hash if mine else None, held, unreachable)
     if vote is None or (proposal := vote_in(vote)) is None:
         return None
     if proposal.hash not in held:
@@ -333,25 +325,13 @@ def _follow_votes(
     return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote))
 
 
-def _vote_for_frozen(
-    space: bytes,
-    pending: PendingWindow,
-    final: Final,
-    held: Mapping[bytes, int],
-    state: State,
-    digest: bytes | None,
-    has_shards: bool,
-) -> Action:
+def _vote_for_frozen(space: bytes, final: Final, held: Mapping[bytes, int], state: State) -> Say:
     """Vote for a copy frozen before `certify_after` was set: a peer may have certified it."""
     mine = final.said(Kind.FROZEN, state.agent) or b""
-    frozen, order = mine[:DIGEST_BYTES], None
-    if has_shards and (order := _frozen_order(space, pending, state, frozen, digest)) is None:
-        unanimous = replace(final, absent=())
-        if next_step(unanimous, state.agent, state.ring.names(), digest, {}, held) == Step.THAW:
-            return Say(Step.THAW, SayFinal(space, Kind.FROZEN, 0, b""))
-        return Wait()
-    proposal = _certificate(mine, replace(final, absent=()), state, held, order)
-    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote_body(frozen, proposal)))
+    vote = vote_body(
+        mine[:DIGEST_BYTES], _certificate(mine, replace(final, absent=()), state, held)
+    )
+    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote))
 
 
 def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
@@ -359,54 +339,31 @@ def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
     return Say(step, mark, certificate)
 
 
-def _certify(
-    space: bytes,
-    pending: PendingWindow,
-    final: Final,
-    held: Mapping[bytes, int],
-    state: State,
-    digest: bytes | None,
-    has_shards: bool,
-) -> Action:
-    """Certify the copy that all agents have frozen."""
-    mine = final.said(Kind.FROZEN, state.agent) or b""
-    frozen, order = mine[:DIGEST_BYTES], None
-    if has_shards and (order := _frozen_order(space, pending, state, frozen, digest)) is None:
-        if digest is None:
-            return Wait()
-        return Say(Step.THAW, SayFinal(space, Kind.FROZEN, final.version, b""))
-    return _say_certificate(Step.CERTIFY, space, _certificate(mine, final, state, held, order))
-
-
-def _frozen_order(
-    space: bytes, pending: PendingWindow, state: State, frozen: bytes, digest: bytes | None
-) -> Order | None:
-    """The order that was frozen, which may no longer be the board's; None if it is unknown.
-
-    After a restart, only an unchanged digest shows that the order is the same.
-    """
-    placed = state.catalog.placed(space)
-    if frozen in pending.orders:
-        return pending.orders[frozen]
-    return order_of(placed.encoding) if placed is not None and digest == frozen else None
+def _total(placed: BoardWindow, final: Final, pending: PendingWindow) -> int | None:
+    """The sum over all shards; None while one of them is unknown or may lack entries."""
+    assert pending.sum is not None
+    if pending.others is None or not are_settled(pending.others, final):
+        return None
+    elsewhere = total_of(pending.others, placed)
+    return None if elsewhere is None else pending.sum.total + elsewhere
 
 
 def _digest_to_say(
-    placed: BoardWindow, final: Final, state: State, key: bytes, pending: PendingWindow
+    placed: BoardWindow, final: Final, state: State, key: bytes, pending: PendingWindow, total: int
 ) -> tuple[bytes, State]:
     """The digest of the standings, and the state with the bans that it was made with.
 
     Once all agents have said the same digest, its bans stay: later ones are shown beside the final.
     Else bans that come faster than standings are copied would put it off for ever.
     """
-    assert pending.sum is not None
+    others = pending.others or ()
     if pending.bans is not None:
         then = replace(state, bans=pending.bans)
-        agreed = digest_now(placed, final, then, key, pending.sum.total)
+        agreed = digest_now(placed, final, then, key, total, others)
         said = [final.said(Kind.DIGEST, name) for name in final.required(state.ring.names())]
         if said.count(agreed) == len(said):
             return agreed, then
-    return digest_now(placed, final, state, key, pending.sum.total), state
+    return digest_now(placed, final, state, key, total, others), state
 
 
 def mark_of_digest(
@@ -417,21 +374,19 @@ def mark_of_digest(
         return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
     copy, placed = pending.copied[digest], state.catalog.placed(space)
     assert placed is not None
-    pending.orders = {digest: order_of(placed.encoding)}
-    mark = frozen_body(digest, copy.hash, placed.definition.score_format)
+    agents = (
+        tuple(final.required(all_agents(state.ring, pending.others))) if pending.others else None
+    )
+    mark = frozen_body(digest, FrozenCopy(copy.hash, placed.definition.score_format, agents))
     return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
 
 
 def _certificate(
-    frozen: bytes,
-    final: Final,
-    state: State,
-    held: Mapping[bytes, int],
-    order: Order | None,
+    frozen: bytes, final: Final, state: State, held: Mapping[bytes, int]
 ) -> Certificate:
-    hash_, score_format = frozen_copy(frozen)
-    required = tuple(final.required(state.ring.names()))
-    return Certificate(final.version, hash_, held[hash_], required, order, score_format)
+    hash_, score_format, agents = frozen_copy(frozen)
+    required = agents or tuple(final.required(state.ring.names()))
+    return Certificate(final.version, hash_, held[hash_], required, score_format)
 
 
 # --- what it depends on --------------------------------------------------------------------
@@ -449,9 +404,17 @@ def is_closed(space: bytes, agent: str, state: State) -> bool:
     return place is not None and state.marks.closed_by(agent, *place)
 
 
-def waits(space: bytes, final: Final, state: State) -> Waits:
+def waits(space: bytes, final: Final, state: State, others: Sequence[Part] | None = ()) -> Waits:
     """The agents that a window's final waits for."""
-    return waits_of(final, state.ring.names(), lambda name: is_closed(space, name, state))
+    unsettled = [name for part in others or () for name in part.unsettled]
+    return waits_of(
+        final, state.ring.names(), lambda name: is_closed(space, name, state), unsettled
+    )
+
+
+def is_undecided(space: bytes, final: Final, state: State) -> bool:
+    """Whether a version of a window's final is still to be certified."""
+    return gets_final(space, state) and not final.certified_by(())
 
 
 def closed_windows(spaces: Iterable[bytes], state: State) -> set[bytes]:
@@ -488,9 +451,25 @@ def makes_key(final: Final, state: State) -> bool:
     return state.erased.key is None and final.required(state.ring.names())[:1] == [state.agent]
 
 
-def digest_now(placed: BoardWindow, final: Final, state: State, key: bytes, total: int) -> bytes:
+def digest_now(
+    placed: BoardWindow,
+    final: Final,
+    state: State,
+    key: bytes,
+    total: int,
+    others: Sequence[Part] = (),
+) -> bytes:
     """The digest of a window's standings, of which `total` is the sum of all members' digests."""
     hidden = state.bans.hidden_sum(placed.board.name)
-    required = final.required(state.ring.names())
+    required = final.required(all_agents(state.ring, others))
     rewards = rewards_in(placed.definition)
-    return content_digest(final.version, required, placed.encoding, key, hidden, total, rewards)
+    return content_digest(
+        final.version,
+        required,
+        placed.encoding,
+        key,
+        hidden,
+        total,
+        rewards,
+        is_sharded=state.shard is not None,
+    )

@@ -157,9 +157,10 @@ class Leaving:
     async def _finals_are_handed_over(self) -> bool:
         """Whether every peer has the rows of the finals that are here."""
         names = [peer.name for peer in self._peers.others()]
+        readers = self._peers.readers
         try:
-            self._finals = await self._peers.readers.read(
-                partial(finals_lacking, names=names, spaces=self._finals)
+            self._finals = await readers.read(
+                partial(finals_lacking, lists=readers.store.lists, names=names, spaces=self._finals)
             )
         except StoreError as error:  # the next look does it
             logger.warning("leaving_waits", error=str(error))

@@ -187,7 +187,9 @@ class SnapshotServer:
         needed = ROOM_FACTOR * self._database.stat().st_size + self._room
         if shutil.disk_usage(self._folder).free < needed:
             raise StoreError(f"{needed} bytes of free disk space are required")
-        write_backup(self._database, path, self._now_ms(), progress=self._check_stopping)
+        write_backup(
+            self._database, path, self._now_ms(), progress=self._check_stopping, with_lists=False
+        )
         _, id_ = verify(path, self._check_stopping)
         return path, id_, path.stat().st_size
 

@@ -24,6 +24,7 @@ REWARDS = "rewards"  # bands
 PROFILES = "profiles"  # the space `~profiles`: its erasure, its split and its larger bodies
 ADD_RANGE = "add_range"  # the board option `add`
 SCHEDULES = "schedules"  # seasons with `every`
+ONE_LIST = "one_list"  # shard 0 certifies one list for all shards, and decides when windows expire
 
 FEATURES = frozenset(
     {
@@ -44,5 +45,6 @@ FEATURES = frozenset(
         PROFILES,
         ADD_RANGE,
         SCHEDULES,
+        ONE_LIST,
     }
 )

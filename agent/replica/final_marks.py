@@ -7,18 +7,19 @@ from dataclasses import dataclass, replace
 from agent.boards import erasures
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
-from agent.boards.erasures import Erasures
-from agent.boards.final_rows import standing_digest, without_names
+from agent.boards.final_rows import standing_digest
 from agent.boards.finals import (
     OMITTED,
     PASSING_KINDS,
+    RETURNED,
     VERSION_BYTES,
+    kind_in,
     override_body,
     said_key,
     versioned_key,
     vote_in,
 )
-from agent.boards.rules.base import ReadSet, ScoringRule, Standing
+from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
@@ -58,7 +59,8 @@ class SayFinal(Operation):
         if passing:
             key = said_key(self.kind, self.space, agent)
         else:
-            key = versioned_key(self.kind, self.space, self.version, agent)
+            kind = kind_in(batch.state.shard, self.kind)
+            key = versioned_key(kind, self.space, self.version, agent)
         current = batch.value(key)
         if not passing:
             if current is None:
@@ -77,35 +79,28 @@ class SayFinal(Operation):
 
 
 @dataclass(frozen=True, slots=True)
-class MarkOmission(Operation):
-    """Record that a certified version omits an agent with entries; the mark outlives the window."""
+class AddMarks(Operation):
+    """Write those of some marks that are missing. Any agent may write them; they never expire."""
 
-    space: bytes
-    version: int
-    agent: str
+    cells: tuple[tuple[Key, Value], ...]
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the mark unless it exists. Every agent writes the same value."""
-        key = versioned_key(Kind.CERTIFICATE, self.space, self.version, OMITTED + self.agent)
-        is_new = batch.value(key) is None
-        if is_new:
-            batch.write(key, (1, 0, b""))
-        return is_new
-
-
-@dataclass(frozen=True, slots=True)
-class MarkDiscarded(Operation):
-    """Record that windows expire uncertified, so that this shard does not appear to be empty."""
-
-    spaces: tuple[bytes, ...]
-
-    def apply(self, batch: WriteBatch) -> bool:
-        """Write the missing marks. Every agent writes the same value."""
-        keys = [versioned_key(Kind.OVERRIDE, space, 0, OMITTED) for space in self.spaces]
-        missing = [key for key in keys if batch.value(key) is None]
-        for key in missing:
-            batch.write(key, (1, 0, b""))
+        """Write the marks."""
+        missing = {key: value for key, value in self.cells if batch.value(key) is None}
+        for key, value in missing.items():
+            batch.write(key, value)
         return bool(missing)
+
+
+def omission_cell(shard: int | None, space: bytes, version: int, agent: str) -> tuple[Key, Value]:
+    """The mark that a certified version omits an agent with entries."""
+    kind = kind_in(shard, Kind.CERTIFICATE)
+    return versioned_key(kind, space, version, OMITTED + agent), (1, 0, b"")
+
+
+def return_cell(space: bytes, version: int, now_ms: int) -> tuple[Key, Value]:
+    """The mark that all shards have the entries of the agents that a version excludes."""
+    return versioned_key(Kind.SHARDED_CERTIFICATE, space, version, RETURNED), (1, now_ms, b"")
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +112,7 @@ class OverrideFinal(Operation):
     without: tuple[str, ...]
     reason: str
     by: str
-    versions: tuple[int, ...] = ()
+    known: bytes = b""
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""
@@ -125,34 +120,17 @@ class OverrideFinal(Operation):
             raise Conflict(
                 "final_conflict", f"version: final standings are limited to {VERSIONS_MAX} versions"
             )
-        key = versioned_key(Kind.OVERRIDE, self.space, self.version, batch.state.agent)
+        kind = kind_in(batch.state.shard, Kind.OVERRIDE)
+        key = versioned_key(kind, self.space, self.version, batch.state.agent)
         if batch.value(key) is not None:
             raise Conflict(
                 "final_conflict",
                 f"version: {self.version} was already started on this agent",
                 hint="reload the window's final standings",
             )
-        content = override_body(self.without, self.reason, self.by, self.versions)
+        content = override_body(self.without, self.reason, self.by, self.known)
         batch.write(key, (1, batch.now_ms, content))
         return True
-
-
-@dataclass(frozen=True, slots=True)
-class RecordTiePositions(Operation):
-    """Write cells of agent/boards/tie_positions.py."""
-
-    cells: tuple[tuple[Key, Value], ...]
-
-    def reads(self, batch: WriteBatch) -> ReadSet:
-        """The cells, which a peer may have written first."""
-        return ReadSet({key for key, _ in self.cells})
-
-    def apply(self, batch: WriteBatch) -> bool:
-        """Write those that are missing, or replace a guess."""
-        new = [(key, value) for key, value in self.cells if value > (batch.value(key) or ())]
-        for key, value in new:
-            batch.write(key, value)
-        return bool(new)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,49 +148,21 @@ class MakeHashKey(Operation):
 
 
 @dataclass(frozen=True, slots=True)
-class StoreFinalChunks(StoreOperation):
-    """Store chunks of a final's rows: see agent/store/finals.py.
+class MarkUnchanged(StoreOperation):
+    """Record that this shard's live standings were those of a list, in the state of `lsn`.
 
-    chunks: (number from 0, bytes) each; one that is there already is replaced.
-    erased: the erasures whose names the chunks hold no more. None in a purge, which leaves later
-        erasures to the next one.
-    members: how many rows there are in all, with the last chunks: then the final is complete.
-    late: whether the live standings may differ from it already.
-    lsn: of the state that a copy of this agent's own standings was made of: they may differ where
-        the window has changed since.
+    Until the window changes, no comparison is needed, even after a restart (agent/store/finals.py).
     """
 
     space: bytes
     hash: bytes
-    chunks: tuple[tuple[int, bytes], ...]
-    erased: Erasures | None
-    members: int | None = None
-    late: bool = False
-    lsn: int | None = None
-    bans: Bans | None = None
+    members: int
+    lsn: int
+    bans: Bans
 
-    def compared_with(self, state: State) -> StoreFinalChunks:
-        """The operation as of now: with `late`, and without names that were erased meanwhile.
-
-        The copy of an unchanged window keeps them for the purge, which records their positions in
-        ties. That has yet to delete their cells, and reads the chunks afterwards.
-        """
-        is_changed = self.lsn is not None and changed_since(state, self.space, self.lsn)
-        late = self.late or is_changed or (self.bans is not None and self.bans is not state.bans)
-        is_unchanged = self.lsn is not None and not is_changed and _closed(state, self.space)
-        chunks = self.chunks
-        if self.erased is not None and self.erased is not state.erased and not is_unchanged:
-            closed = state.erased.closed
-            chunks = tuple((at, without_names(chunk, closed) or chunk) for at, chunk in chunks)
-        return replace(self, chunks=chunks, late=late)
-
-
-@dataclass(frozen=True, slots=True)
-class DeleteFinalChunks(StoreOperation):
-    """Delete the rows of a window's copies that became no final: all but those of these hashes."""
-
-    space: bytes
-    kept: tuple[bytes, ...]
+    def is_outdated(self, state: State) -> bool:
+        """Whether the standings may have changed since."""
+        return changed_since(state, self.space, self.lsn) or self.bans is not state.bans
 
 
 def with_late(outcome: Outcome, loaded: WorkingSet) -> Outcome:

@@ -57,6 +57,7 @@ class State:
         Not stored.
     touched, touched_floor: the lsns at which closed windows have changed; all others have not
         changed above the floor. Not stored.
+    shard: which shard of its region this is; None on a ring without shards.
     """
 
     agent: str
@@ -85,6 +86,7 @@ class State:
     touched: Mapping[bytes, int] = field(default_factory=dict)
     touched_floor: int = 0
     aside: Mapping[Key, Aside] = field(default_factory=dict)
+    shard: int | None = None
 
     def updated(self, **changes: object) -> State:
         """As `dataclasses.replace`, at a tenth of its cost: each commit makes several copies."""

@@ -36,11 +36,10 @@ from agent.replica.collection import (
     DropSpaces,
     SetRetentionMarks,
 )
-from agent.replica.final_marks import MarkDiscarded
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import Look, look, passing_marks
+from agent.retention.due import Look, SharedExpiry, look, passing_marks
 from agent.retention.eraser import Eraser
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -99,6 +98,9 @@ class Collector:
         shown: whether the region's Redis includes this agent's log up to an lsn; an erasure is
             confirmed only then.
         missing_bytes: how much more disk space temporary files of a given size need.
+
+    Attributes:
+        shared_expiry: returns what the other shards let expire; None without shards.
     """
 
     def __init__(
@@ -110,14 +112,13 @@ class Collector:
         shown: Callable[[int], bool] = lambda _lsn: True,
         *,
         missing_bytes: Callable[[int], int],
-        has_shards: bool = False,
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._queue = queue
         self._readers = readers
         self._confirmed_ms = confirmed_ms
         self._interval_s = interval_s
-        self._has_shards = has_shards
+        self.shared_expiry: Callable[[], SharedExpiry | None] = lambda: None
         self._awaited_seeds = awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -205,7 +206,7 @@ class Collector:
         now_ms, promises = confirmed_ms or 0, state.caught_up and confirmed_ms is not None
         loop = asyncio.get_running_loop()
         began = loop.time()
-        awaits_seeds = bool(self._awaited_seeds())
+        awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
         self._look = due = await self._readers.read(
             lambda snapshot: look(
                 snapshot,
@@ -213,15 +214,13 @@ class Collector:
                 now_ms,
                 damaged,
                 promises=promises,
-                has_shards=self._has_shards,
+                shared=shared,
                 awaits_seeds=awaits_seeds,
             )
         )
         self._rested_at = loop.time() + LOOK_REST_TIMES * (loop.time() - began)
         self._damaged -= due.mended
         self._collecting = list(due.collected)
-        for spaces in _parts(due.discarded):
-            await self._queue.submit(MarkDiscarded(tuple(spaces)))
         for marks in _parts(due.due_marks):
             await self._queue.submit(SetRetentionMarks(tuple(marks)))
             self.counts.marks += len(marks)

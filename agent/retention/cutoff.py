@@ -44,6 +44,7 @@ class Cutoff:
         self._attempts: Counter[tuple[bytes, int]] = Counter()  # by window and version
         self._grid_s = GRID_MIN_S
         self._cutoff_s: int | None = None
+        self._adopted_s = 0
         self._bans, self._erased = Bans(), Erasures()
         # Both are set by the first change after the cutoff.
         self._held: set[tuple[bytes, int]] = set()
@@ -55,11 +56,25 @@ class Cutoff:
         self._expire()
         if self._cutoff_s is not None or self._attempts[space, version] <= ATTEMPTS_MAX:
             return
-        state, now_ms = self._state(), self._confirmed_ms()
-        if now_ms is not None:
-            self._cutoff_s = (now_ms // 1_000 // self._grid_s + 1) * self._grid_s
-            self._bans, self._erased = state.bans, state.erased
-            self._drop_bans(each.name for each in state.erased.unfinished() if each.name)
+        if (now_ms := self._confirmed_ms()) is not None:
+            self._begin((now_ms // 1_000 // self._grid_s + 1) * self._grid_s)
+
+    def _begin(self, cutoff_s: int) -> None:
+        state = self._state()
+        self._cutoff_s, self._bans, self._erased = cutoff_s, state.bans, state.erased
+        self._drop_bans(each.name for each in state.erased.unfinished() if each.name)
+
+    def time_for(self, space: bytes, version: int) -> int | None:
+        """The cutoff that the other shards must adopt for a window, in seconds since 1970."""
+        return self._cutoff_s if self._attempts[space, version] > ATTEMPTS_MAX else None
+
+    def adopt(self, space: bytes, version: int, cutoff_s: int) -> None:
+        """Follow shard 0's cutoff for a window."""
+        self._attempts[space, version] = ATTEMPTS_MAX + 1
+        if cutoff_s > self._adopted_s:
+            self._release()
+            self._adopted_s = cutoff_s
+            self._begin(cutoff_s)
 
     def finished(self, space: bytes) -> None:
         """Forget a window that is no longer being certified."""

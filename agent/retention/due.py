@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
-from agent.boards.due_marks import DueMark, due_marks
-from agent.boards.finals import PASSING_KINDS, certifiable, certified_series
+from agent.boards.due_marks import DueMark, Holds, due_marks
+from agent.boards.finals import PASSING_KINDS, Final, certifiable, shared_series
 from agent.boards.windows.retention_marks import series_window_of
-from agent.boards.windows.series import KEYS
-from agent.boards.windows.spec import name_of_id
 from agent.crdt.cell import Key
 from agent.crdt.fingerprint import Stored, is_intact
-from agent.crdt.hybrid_clock import ms_of
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, shape_prefix
+from agent.replica.features import ONE_LIST
 from agent.replica.state import State
 from agent.store.finals import final_in
 from agent.store.reads import Snapshot
+
+
+class SharedExpiry(NamedTuple):
+    """What the other shards allow for the series of `shared_series`; see agent/finals/expiry.py.
+
+    limits: by series, the newest window that may expire. Nothing of a missing series may.
+    windows: those without cells here whose final standings also count. Only in shard 0.
+    expired: by series, the newest window that can no longer be certified. Only in shard 0.
+    """
+
+    limits: Mapping[bytes, str]
+    windows: Collection[bytes] = ()
+    expired: Mapping[bytes, str] = {}
 
 
 class Look(NamedTuple):
@@ -26,14 +38,12 @@ class Look(NamedTuple):
 
     collected: the collected spaces of which cells or passing marks are still here.
     mended: cells that were damaged, and are not any more.
-    discarded: the windows of a shard that the due marks expire without a certificate.
     """
 
     due_marks: Sequence[DueMark] = ()
     collected: Sequence[bytes] = ()
     held: Mapping[str, int] = {}
     mended: frozenset[Key] = frozenset()
-    discarded: Sequence[bytes] = ()
 
 
 def look(
@@ -43,7 +53,7 @@ def look(
     damaged: Iterable[Key],
     *,
     promises: bool,
-    has_shards: bool = False,
+    shared: SharedExpiry | None = None,
     awaits_seeds: bool = False,
 ) -> Look:
     """Compare spaces with marks. `promises`: whether this agent may set marks now."""
@@ -52,20 +62,24 @@ def look(
     spaces = [group[0] for group in groups]
     due: list[DueMark] = []
     if promises and state.agent in agents:
-        # These marks prove to the other shards that this one is empty (agent/finals/emptiness.py).
-        proving = certified_series(state.catalog) if has_shards else set()
+        # Shard 0 needs every shard's marks for these, even if it has no cells.
+        series = set() if shared is None else shared_series(state.catalog)
         due = due_marks(
-            [*spaces, *sorted(proving)],
+            [*spaces, *sorted(series)],
             state.catalog,
             marks,
             state.agent,
             agents,
             state.vv,
             now_ms,
-            lambda series, upto: _waiting(snapshot, spaces, state, now_ms, series, upto),
+            Holds(
+                partial(_waiting, snapshot, spaces, state, now_ms, shared or SharedExpiry({})),
+                {} if shared is None else {each: shared.limits.get(each, "") for each in series},
+            ),
         )
-        if awaits_seeds:  # the ring may have unknown agents
-            due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in proving]
+        # An unknown agent may have entries, and an older one would expire its shard on its own.
+        if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
+            due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in series]
     # Of a window whose members were all erased, nothing but such marks may be left here.
     collected = set(filter(marks.collects, snapshot.marked(PASSING_KINDS)))
     held: Counter[str] = Counter()
@@ -78,30 +92,7 @@ def look(
         elif marks.closed_by(state.agent, place.series, place.window):
             held.update(dict.fromkeys(marks.behind(place.series, place.window, agents), len(group)))
     mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
-    discarded = _discarded(snapshot, state, spaces, due) if has_shards else []
-    return Look(due, sorted(collected), held, mended, discarded)
-
-
-def _discarded(
-    snapshot: Snapshot, state: State, spaces: Sequence[bytes], due: Sequence[DueMark]
-) -> list[bytes]:
-    """The uncertified windows that expire, if an earlier definition may have certified them."""
-    upto = {mark.series: mark.window.id for mark in due if mark.kind == Kind.COLLECTED}
-    discarded = []
-    for space in spaces if upto else ():
-        place, placed = series_window_of(space), state.catalog.placed(space)
-        if place is None or place.window > upto.get(place.series, ""):
-            continue
-        if name_of_id(place.window) == KEYS.name:
-            continue
-        if (
-            placed
-            and max(ms_of(cell[1]) for cell in placed.board.cells.values()) < placed.closes_ms
-        ):
-            continue
-        if not final_in(snapshot, space).certificates:
-            discarded.append(space)
-    return discarded
+    return Look(due, sorted(collected), held, mended)
 
 
 def passing_marks(snapshot: Snapshot, spaces: Iterable[bytes]) -> list[Key]:
@@ -119,6 +110,7 @@ def _waiting(
     spaces: Sequence[bytes],
     state: State,
     now_ms: int,
+    shared: SharedExpiry,
     series: bytes,
     upto: str,
 ) -> str:
@@ -127,13 +119,11 @@ def _waiting(
     Some agent has not certified it; or one that it was made without came back less than `keep` ago:
     until then what it brought is listed as late, and a revision can take it in.
     """
-    collected, shape, agents = (
-        state.marks.collected(series),
-        shape_prefix(series),
-        state.ring.names(),
-    )
-    waiting = []
-    for space in spaces:
+    if state.shard:
+        return ""  # shard 0 has decided
+    collected = max(state.marks.collected(series), shared.expired.get(series, ""))
+    shape, agents, waiting = shape_prefix(series), state.ring.names(), []
+    for space in (*spaces, *shared.windows):
         if not space.startswith(shape):
             continue
         place, placed = series_window_of(space), state.catalog.placed(space)
@@ -142,9 +132,15 @@ def _waiting(
         if not collected < place.window <= upto:
             continue
         final, keep_ms = final_in(snapshot, space), placed.counted.series.keep_ms or 0
-        if not final.certified_by(agents) or now_ms < final.returned_ms + keep_ms:
+        is_kept = now_ms < final.returned_ms + keep_ms or awaits_return(final, state)
+        if is_kept or not final.certified_by(agents):
             waiting.append(place.window)
     return min(waiting, default="")
+
+
+def awaits_return(final: Final, state: State) -> bool:
+    """Whether another shard may still lack the entries of agents that a final excludes."""
+    return state.shard is not None and bool(final.excluded) and final.version not in final.returns
 
 
 def _is_whole(snapshot: Snapshot, key: Key) -> bool:

@@ -24,17 +24,16 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
-from agent.errors import Unavailable, words_of
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
-from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
-from agent.retention.purge import Purge
+from agent.retention.purge import Purge, PurgeStep
 from agent.retention.vacuum import Vacuum
 from agent.retention.waits import Waits
 from agent.store.commit_queue import CommitQueue
+from agent.store.old_lists import remove_names
 from agent.store.own_log import changes_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
@@ -59,7 +58,7 @@ class Eraser:
         missing_bytes: see `Vacuum`.
 
     Attributes:
-        record_positions: set on a ring with shards (agent/service/finals/erasing.py).
+        needs_names: whether a window's old rows must keep their names until they are converted.
         waits: why erasures cannot finish here. Every stage records what blocks it.
     """
 
@@ -73,7 +72,7 @@ class Eraser:
         cutoff: Cutoff,
         missing_bytes: Callable[[int], int],
     ) -> None:
-        self._queue, self._readers = queue, readers
+        self._queue, self._readers, self._lists = queue, readers, readers.store.lists
         self._shown, self._drop, self._damaged = shown, drop, damaged
         # Positions in the log up to which each stage is finished.
         self._purged = self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
@@ -82,14 +81,14 @@ class Eraser:
         self.vacuum = Vacuum(readers, missing_bytes, self.waits, self._attested)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
-        self._without_cells = 0  # erasures as of the last pass that reached a name in a chunk
+        self._without_cells = 0  # erasures as of the last pass that reached the lists
         self._pass: tuple[Purge, State | None] | None = None  # no state: up to a cutoff
         self._cutoff = cutoff
         self._before_cutoff: Erasures | None = None  # as of the last such pass
         self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
         self._copies: list[Path] = []
-        self._waiting: set[bytes] = set()  # windows that were logged as keeping a name
-        self.record_positions: Callable[[StoreFinalChunks], Awaitable[bool]] | None = None
+        self._held: dict[bytes, set[bytes]] = {}  # by window, the tombstones that wait for it
+        self.needs_names: Callable[[bytes], bool] = lambda _space: False
         self.confirmed = self.forgotten = 0
 
     @property
@@ -109,7 +108,11 @@ class Eraser:
     def purging(self) -> int:
         """How many erased names may still be in this file; at least 1 until the last vacuum."""
         erased = self._queue.state.erased
-        is_ending = self.vacuum.finished < self._purged or (erased.named and not self.unconfirmed)
+        is_ending = (
+            self.vacuum.finished < self._purged
+            or self._held
+            or (erased.named and not self.unconfirmed)
+        )
         return max(self.unpurged(), int(bool(is_ending or (erased and erased is not self._known))))
 
     def abandon_pass(self) -> None:
@@ -140,18 +143,13 @@ class Eraser:
         left = await self._readers.read(purge.step)
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
-        if left.chunks and purge.is_whole and state is not None:  # chunks are read last
-            self._without_cells = len(state.erased)
-        for chunk in left.chunks:
-            try:
-                purge.is_whole &= await self._rewrite(chunk)
-            except (Unavailable, TimeoutError) as error:  # the other chunks would fail too
-                self._log_wait(chunk.space, words_of(error))
-                self.abandon_pass()
-                return None
+        if left.chunk is not None:
+            await self._remove_from_old_rows(left, purge.erased)
         if not self._damaged.isdisjoint(left.cells):
             purge.is_whole = False
             self.waits.note("corrupt", "a cell is corrupt", "run 'tallyring audit --repair'")
+        if purge.has_read_cells and purge.is_whole and state is not None:
+            self._without_cells = len(state.erased)
         if purge.done:
             self._pass = None
             if not purge.is_whole:  # a later one finds the rest again
@@ -161,19 +159,28 @@ class Eraser:
                 await self.advance()
         return left.looked / SCAN_CELLS_PER_S
 
-    async def _rewrite(self, chunk: StoreFinalChunks) -> bool:
-        """Remove names from final standings; False if their ranks still depend on them."""
-        if self.record_positions is not None and not await self.record_positions(chunk):
-            self._log_wait(chunk.space, "not certified in every shard")
-            return False
-        await self._queue.submit(chunk)
-        self._waiting.discard(chunk.space)
-        return True
+    async def _remove_from_old_rows(self, step: PurgeStep, erased: Erasures) -> None:
+        assert step.chunk is not None
+        if self.needs_names(space := step.chunk.space):
+            if space not in self._held:
+                logger.warning("erasure_waits_for_final", **window_fields(space))
+            self._held.setdefault(space, set()).update(step.ids)
+        else:
+            remove = partial(remove_names, chunk=step.chunk, erased=erased.closed)
+            await asyncio.to_thread(self._readers.store.change_derived, remove)
 
-    def _log_wait(self, space: bytes, reason: str) -> None:
-        if space not in self._waiting:
-            self._waiting.add(space)
-            logger.warning("erasure_waits_for_final", **window_fields(space), reason=reason)
+    def _resume_held(self) -> None:
+        """Repeat every stage from its checkpoint, once no old rows need their names any more."""
+        if (space := next(filter(self.needs_names, self._held), None)) is not None:
+            where = "{window} of board {board}".format_map(window_fields(space))
+            cause = f"the final standings of {where} have not been converted yet"
+            self.waits.note("conversion", cause, "upgrade and start every agent and shard")
+        elif self._held:
+            self.waits.clear("conversion")
+            state, self._held, self._known, self._unshown = self._queue.state, {}, None, []
+            self._searched = self._confirmed = Checkpoint.CONFIRMED.of(state)
+            self._attested = Checkpoint.ATTESTED.of(state)
+            self.abandon_pass()
 
     async def _plan_before_cutoff(self, erased: Erasures) -> float | None:
         """Purge exactly these erasures, as the peers do. A later pass confirms them."""
@@ -185,7 +192,10 @@ class Eraser:
                 each.name for each in erased.unfinished() if each.name and not known.has(each.id)
             ]
         )
-        self._before_cutoff, self._pass = erased, (Purge(erased, names), None) if names else None
+        self._before_cutoff, self._pass = (
+            erased,
+            (Purge(erased, names, self._lists), None) if names else None,
+        )
         return 0.0 if names else None
 
     def _plan(self, snapshot: SqliteSnapshot) -> tuple[Purge | None, State, bool]:
@@ -202,11 +212,11 @@ class Eraser:
                 has_changes = True
                 if known is None or not known.has(row.member):
                     if row.major != 1 or len(names) >= NAMES_MAX:
-                        return Purge(state.erased, None), state, True
+                        return Purge(state.erased, None, self._lists), state, True
                     names.append(row.body)
         if has_key and len(names) < len(state.erased):  # older tombstones may match only now
-            return Purge(state.erased, None), state, True
-        return Purge(state.erased, names) if names else None, state, has_changes
+            return Purge(state.erased, None, self._lists), state, True
+        return Purge(state.erased, names, self._lists) if names else None, state, has_changes
 
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
         self._known, self._searched, self._before_cutoff = state.erased, state.lsn, None
@@ -217,6 +227,7 @@ class Eraser:
 
     async def advance(self) -> None:
         """Do what is due in the stages after the purge."""
+        self._resume_held()
         await self._confirm()
         await self._forget()
         has_more = self._queue.state.erased is not self._known
@@ -269,11 +280,13 @@ class Eraser:
         while after < upto and count < TURN_MAX:
             read = partial(_unacknowledged, after=after, upto=upto, purged=purged)
             after, ids = await self._readers.read(read)
+            ids = tuple(id_ for id_ in ids if all(id_ not in held for held in self._held.values()))
             for start in range(0, len(ids), BATCH_MAX):
                 await self._queue.submit(ConfirmErasures(ids[start : start + BATCH_MAX], purged))
             count += len(ids)
             self.confirmed += 0 if purged else len(ids)
-        await self._queue.submit(SetCheckpoints({stage: after}))
+        if not self._held:
+            await self._queue.submit(SetCheckpoints({stage: after}))
         return after
 
 

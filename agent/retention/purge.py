@@ -2,7 +2,7 @@
 
 Cells with a known name as member are found by seeks, in every space. Where the name may be an actor
 or a candidate, and everywhere if the tombstone has dropped the name, each cell is read. Names are
-also in the rows of finals, which keep their digests.
+also in the lists of final standings, whose rows keep their digests.
 
 The file is read in bounded steps, each in a snapshot of its own. No cell that an erasure forbids is
 accepted once its tombstone is here, so the part that was read stays clean.
@@ -10,11 +10,12 @@ accepted once its tombstone is here, so the part that was read stays clean.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
-from agent.boards.final_rows import CHUNK_ROWS, without_names
+from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
 from agent.boards.possible import ASIDE
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import is_row
@@ -23,12 +24,14 @@ from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE, is_own
 from agent.limits import SLOT_BYTES_MAX
-from agent.replica.final_marks import StoreFinalChunks
-from agent.store.finals import chunks_after
+from agent.store.list_folder import ListFolder
+from agent.store.old_lists import OldChunk, old_chunk_after
+from agent.store.pace import Pace
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 1_000  # read in one step
 SPACES_MAX = 1_000  # searched in one step
+LISTS_STEP_S = 0.02
 _LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
 _START = (b"", b"")
 
@@ -38,32 +41,36 @@ class PurgeStep(NamedTuple):
 
     cells: to be deleted.
     looked: how many cells, spaces or rows the step has read.
-    chunks: of finals, rewritten without the names.
+    chunk: rows that an older version stored, if they hold erased names. ids: of their tombstones.
     """
 
     cells: list[Key]
     looked: int
-    chunks: tuple[StoreFinalChunks, ...] = ()
+    chunk: OldChunk | None = None
+    ids: frozenset[bytes] = frozenset()
 
 
 class Purge:
-    """One pass over the file for some tombstones. It changes nothing.
+    """One pass over the file for some tombstones. It changes only the lists.
 
     Args:
         erased: all erasures; the pass reports every cell that one of them forbids.
         names: those for which the pass is made; None if some are unknown: then every cell is read.
     """
 
-    def __init__(self, erased: Erasures, names: Collection[bytes] | None) -> None:
-        self._erased = erased
+    def __init__(
+        self, erased: Erasures, names: Collection[bytes] | None, lists: ListFolder
+    ) -> None:
+        self.erased = erased
+        self._lists: Iterator[None] = lists.erasing(erased, names, Pace())
         self._names = sorted(names or ())
         self._everywhere = names is None
         self._space, self._after = b"", _START
         self._slot = b""
-        self._scanned = False
-        self._chunk = 0  # of a final, read last
+        self.has_read_cells = False
+        self._rowid: int | None = 0  # of the old chunk that was read last; None after all
         self.done = False
-        self.is_whole = True  # until a damaged cell or a name in a chunk has to stay
+        self.is_whole = True  # until a damaged cell has to stay
 
     def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""
@@ -74,9 +81,13 @@ class Purge:
                 found = self._seek(snapshot, spaces)
                 cells, looked = cells + found.cells, looked + found.looked + 1
             return PurgeStep(cells, looked)
-        if not self._scanned:
+        if not self.has_read_cells:
             return self._scan(snapshot)
-        return self._read_final(snapshot)
+        if self._rowid is not None:
+            return self._read_old_chunk(snapshot, self._rowid)
+        until_s = time.monotonic() + LISTS_STEP_S
+        self.done = not any(time.monotonic() > until_s for _ in self._lists)
+        return PurgeStep([], 0)
 
     def _seek(self, snapshot: SqliteSnapshot, spaces: Sequence[bytes]) -> PurgeStep:
         """The cells of one name as a member, in the next spaces."""
@@ -111,10 +122,10 @@ class Purge:
                 self._after = (page[-1].row.member, page[-1].row.slot)
             else:
                 following = snapshot.space_after(self._space)
-                self._scanned = following is None
+                self.has_read_cells = following is None
                 self._space, self._after = following or b"", _START
             cells = [cell.row.key for cell in page if self._forbids(cell.row)]
-            if page or self._scanned:
+            if page or self.has_read_cells:
                 return PurgeStep(cells, looked)
         return PurgeStep([], looked)
 
@@ -130,22 +141,19 @@ class Purge:
         row = first[0].row  # a group without a score does not reveal the rule
         return row.member == SKETCH_MEMBER or row.slot[0] in (Kind.FLAG, ASIDE, *GROUP_KINDS)
 
-    def _read_final(self, snapshot: SqliteSnapshot) -> PurgeStep:
-        """The next chunk of a final. A rewritten one comes again at the end."""
-        page = chunks_after(snapshot, self._chunk, 1)
-        self._chunk = page[0][0] if page else self._chunk
-        self.done = not page
-        chunks = []
-        for _, space, hash_, number, chunk in page:
-            try:
-                kept = without_names(chunk, self._erased.closed)
-            except ValueError:  # unreadable: a request for this final fails too
-                continue
-            if kept is not None:
-                chunks.append(StoreFinalChunks(space, hash_, ((number, kept),), None))
-        return PurgeStep([], CHUNK_ROWS * len(page), tuple(chunks))
+    def _read_old_chunk(self, snapshot: SqliteSnapshot, rowid: int) -> PurgeStep:
+        chunk = old_chunk_after(snapshot.connection, rowid)
+        self._rowid = None if chunk is None else chunk.rowid
+        if chunk is None:
+            return self.step(snapshot)
+        try:
+            names = [row.member for row in unpack_chunk(chunk.body) if row.member is not None]
+        except ValueError:  # corrupt, and deleted with the others
+            names = []
+        ids = frozenset(each.id for each in map(self.erased.find, names) if each is not None)
+        return PurgeStep([], CHUNK_ROWS, chunk if ids else None, ids)
 
     def _forbids(self, row: Row) -> bool:
         """Whether an erasure forbids a row. A damaged row is repaired first."""
         named = type(row.member) is bytes and type(row.slot) is bytes and bool(row.slot)
-        return named and is_row(row) and self._erased.forbids(row)
+        return named and is_row(row) and self.erased.forbids(row)

@@ -17,8 +17,8 @@ from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
-from agent.service.dispatch import Context, RankRead, ReadAfter, action
-from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, final_member_answer
+from agent.service.dispatch import Context, RankRead, ReadAfter, action, run_in
+from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
 from agent.service.services import Services
@@ -166,7 +166,7 @@ async def _certified(context: Context, read: Read) -> FinalMemberAnswer:
     request = ShowFinalMember(
         board=read.board, window=read.window, member=read.member, group=read.group
     )
-    return await final_member_answer(context.services, request)
+    return await run_in(context, 0, show_final_member, request)
 
 
 async def _members(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:

@@ -36,7 +36,7 @@ class Request(msgspec.Struct, forbid_unknown_fields=True):
     board: the caller's token must allow it.
     member: selects the shard for the placement "member".
     profiles: if true, each row of the result gets its member's `profile`.
-    shard: if set, only this shard runs the action.
+    shard: if set, only this shard runs the action, unless its placement is "policy".
     offset, limit: for `Merged`, each shard returns its rows up to the end of this page.
     """
 
@@ -116,7 +116,8 @@ Placement: TypeAlias = (
 any: the one that received the request, unless the request names a `shard`.
 receiver: always that one, because the result cannot be sent between shards.
 member: the shard of the request's member.
-policy: shard 0, whose definitions, bans and erasures the others copy. A change waits for them.
+policy: shard 0, which has the final standings, and whose definitions, bans and erasures the others
+    copy. A change waits for them.
 policy_copy: any shard, or shard 0 if the request has `after`.
 each: the receiver and then all others. The result is the receiver's.
 """
@@ -186,7 +187,7 @@ async def dispatch(
         raise Malformed(f"shard: {shard} is outside 0..{count - 1}")
     if count == 1 or action.placement == "receiver":
         result = await _execute(context, action, request)
-    elif shard is not None:
+    elif shard is not None and action.placement != "policy":
         result = await run_in(context, shard, action, request)
     else:
         result = await _place(context, action, request)

@@ -5,8 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import chain
-from typing import get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -15,21 +13,18 @@ from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Stage
 from agent.boards.finals import Final, certifiable
 from agent.boards.windows.spec import name_of_id
-from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.errors import NotFound
-from agent.finals.steps import waits
 from agent.limits import PAGE_DEFAULT
 from agent.region.region import is_gone
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.finals.certificates import Mode, certificate_answer
-from agent.service.finals.lookup import FinalName, board_of, generation_of, prefix_of, window_stage
-from agent.service.finals.shards import ShardFinal, finals_of_shards, whole_versions
+from agent.service.finals.lookup import board_of, generation_of, prefix_of, window_stage
 from agent.service.services import Services
-from agent.store.finals import final_in
+from agent.store.finals import certified_spaces, final_in
 from agent.store.snapshot import SqliteSnapshot
 
 Ids = Mapping[str, set[str]]
@@ -79,9 +74,6 @@ class WindowsAnswer(msgspec.Struct):
     total: int
 
 
-STAGES: Sequence[Stage] = get_args(Stage)
-
-
 class ListWindows(Request):
     """A page of a board's windows, by default of its current generation."""
 
@@ -92,52 +84,23 @@ class ListWindows(Request):
     shard: int | None = None
 
 
-async def _merge(
-    context: Context, request: ListWindows, answers: Sequence[WindowsAnswer]
+def _merge(
+    _context: Context, request: ListWindows, answers: Sequence[WindowsAnswer]
 ) -> WindowsAnswer:
-    """The windows that any shard has; each is as far as the last shard with it."""
-    first, names = answers[0], list[str]()
-    parts: dict[str, list[WindowState | None]] = {}
-    for shard, answer in enumerate(answers):
+    """The windows that any shard has; as shard 0 describes them if it lists them."""
+    first, names, parts = answers[0], list[str](), dict[str, WindowState]()
+    for answer in answers:
         for window in answer.windows:
             name = name_of_id(window.window)
             if name not in names:
                 names.append(name)
-            parts.setdefault(window.window, [None] * len(answers))[shard] = window
+            parts.setdefault(window.window, window)
     ids = sorted(parts, reverse=True)
     ids.sort(key=lambda each: names.index(name_of_id(each)))
     offset, limit = request.offset, request.limit
-    shown = ids[offset : offset + limit]
-    certified = [each for each in shown if any(part and part.final for part in parts[each])]
-    finals = await finals_of_shards(
-        context.services, [FinalName(first.board, first.generation, each) for each in certified]
-    )
-    shards = dict(zip(certified, finals, strict=True))
-    page = [_merged_state(parts[each], shards.get(each, ())) for each in shown]
+    page = [parts[each] for each in ids[offset : offset + limit]]
     total = max(len(ids), *(answer.total for answer in answers))
     return WindowsAnswer(first.board, first.generation, page, offset, total)
-
-
-def _merged_state(parts: Sequence[WindowState | None], shards: Sequence[ShardFinal]) -> WindowState:
-    known = [part for part in parts if part is not None]
-    merged = min(known, key=lambda part: STAGES.index(part.state))
-    waits = {*chain(*(part.waits_for or () for part in known))}
-    merged.waits_for = sorted(waits) or UNSET
-    merged.final = UNSET
-    whole = next(iter(whole_versions(shards).values()), None)
-    if whole is not None:
-        certificate = whole.certificate
-        merged.state = "certified"
-        merged.final = FinalOfWindow(
-            certificate.version,
-            certificate.hash,
-            certificate.mode,
-            certificate.members,
-            max(min(part.certified_at.values()) for part in whole.parts if part),
-        )
-    elif merged.state == "certified":
-        merged.state = "closed"
-    return merged
 
 
 @action("read", placement=Merged(_merge))
@@ -150,10 +113,11 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
     if generation != known.generation:
         return await _list_earlier(services, request, generation)
     board = state.catalog.board(request.board)
+    elsewhere = services.certifier.others.windows()
     held, certified = await services.readers.read(
         lambda snapshot: (
-            _ids(board, snapshot.spaces_of),
-            _ids(board, partial(snapshot.marked, [Kind.CERTIFICATE])),
+            _ids(board, partial(_spaces_of, snapshot, elsewhere)),
+            _ids(board, partial(certified_spaces, snapshot)),
         )
     )
     listed = [
@@ -171,7 +135,7 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
         lambda snapshot: [final_in(snapshot, _certified_space(placed)) for placed in page]
     )
     shown = [
-        _state(state, placed, final, now_ms) for placed, final in zip(page, finals, strict=True)
+        _state(services, placed, final, now_ms) for placed, final in zip(page, finals, strict=True)
     ]
     return WindowsAnswer(board.name, generation, shown, offset, len(listed))
 
@@ -182,7 +146,7 @@ async def _list_earlier(services: Services, request: ListWindows, generation: in
 
     def read(snapshot: SqliteSnapshot) -> WindowsAnswer:
         by_window: dict[tuple[str, str], bytes] = {}
-        for space in snapshot.marked([Kind.CERTIFICATE], prefix_of(board, generation)):
+        for space in certified_spaces(snapshot, prefix_of(board, generation)):
             decoded = decode_space(space)
             if decoded is not None:
                 by_window[name_of_id(decoded.window), decoded.window] = space
@@ -198,6 +162,10 @@ async def _list_earlier(services: Services, request: ListWindows, generation: in
         return WindowsAnswer(board, generation, shown, offset, len(ordered))
 
     return await services.readers.read(read)
+
+
+def _spaces_of(snapshot: SqliteSnapshot, elsewhere: set[bytes], prefix: bytes) -> list[bytes]:
+    return [*snapshot.spaces_of(prefix), *(each for each in elsewhere if each.startswith(prefix))]
 
 
 def _ids(board: Board, spaces_of: Callable[[bytes], list[bytes]]) -> Ids:
@@ -256,17 +224,17 @@ def _certified_space(placed: BoardWindow) -> bytes:
     return placed.counted.prefix + placed.window.id.encode()
 
 
-def _state(state: State, placed: BoardWindow, final: Final, now_ms: int) -> WindowState:
+def _state(services: Services, placed: BoardWindow, final: Final, now_ms: int) -> WindowState:
     window, series = placed.window, placed.counted.series
     if series.endless and not placed.slides:
         return WindowState(window.id, "open", None, None, None, None)
     start, end = rfc3339(window.start_ms), rfc3339(window.end_ms)
     if placed.slides:
         return WindowState(window.id, "open", start, end, None, None)
-    stage = window_stage(state, placed, final, now_ms)
+    stage = window_stage(services.queue.state, placed, final, now_ms)
     waits_for: list[str] | UnsetType = UNSET
-    if stage != "open" and certifiable(placed):
-        waits_for = list(waits(placed.space, final, state).agents) or UNSET
+    if stage != "open" and certifiable(placed) and not services.shards.own:
+        waits_for = services.certifier.waits_for(placed.space, final) or UNSET
     shown = WindowState(
         window=window.id,
         state=stage,

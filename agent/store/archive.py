@@ -1,7 +1,11 @@
 """Format of backups and of snapshots for new agents: a header, then SQLite, compressed.
 
     backup = "TALLYBAK" | version: 1 byte | SHA-256 of all that follows: 32 bytes
-             | length of the header: 4 bytes | header: JSON | the SQLite file, compressed (zstd)
+             | length of the header: 4 bytes | header: JSON | content, compressed (zstd)
+    content = the SQLite file | in version 2, for each list of final standings:
+              length of its name: 2 bytes | its size: 8 bytes | its name | its file
+
+A backup without lists has version 1, which older agents can read.
 
 Everything is checked before anything is used.
 """
@@ -11,8 +15,8 @@ from __future__ import annotations
 import hashlib
 import os
 import struct
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TypeAlias
@@ -25,9 +29,11 @@ from agent.store.lock import sync_file
 
 MAGIC = b"TALLYBAK"
 SQLITE_MAGIC = b"SQLite format 3\0"
-VERSION = 1
+VERSION = 2
+VERSION_WITHOUT_LISTS = 1
 _PREAMBLE = struct.Struct(">8sB32s")
 _LENGTH = struct.Struct(">I")
+_LIST = struct.Struct(">HQ")
 HEADER_BYTES_MAX = 64 * 1024
 BLOCK_BYTES = 2**20
 ZSTD_LEVEL = 3
@@ -96,7 +102,7 @@ def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
                 f"{path}: was written by a newer version (format {version}, this one reads"
                 f" {VERSION}); upgrade this agent first"
             )
-        if version != VERSION or _digest_of(file, path, progress) != digest:
+        if version < VERSION_WITHOUT_LISTS or _digest_of(file, path, progress) != digest:
             raise StoreError(
                 f"{path}: is truncated or corrupt (checksum mismatch); use another backup"
             )
@@ -104,17 +110,19 @@ def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
         return _read_header(file, path), digest
 
 
-def pack(backup: Backup, copy: Path, batch: Path, progress: Progress) -> None:
-    """Write a backup of a SQLite file to `batch`, durably.
+def pack(
+    backup: Backup, copy: Path, batch: Path, progress: Progress, lists: Sequence[Path] = ()
+) -> None:
+    """Write a backup of a SQLite file and some lists to `batch`, durably.
 
     Raises:
         OSError: it can't be written.
     """
     header = msgspec.json.encode(backup)
     digest = hashlib.sha256()
-    compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=backup.database_bytes)
-    done = 0
-    with copy.open("rb") as source, batch.open("wb") as file:
+    size = -1 if lists else backup.database_bytes
+    compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=size)
+    with batch.open("wb") as file:
 
         def write(part: bytes) -> None:
             digest.update(part)
@@ -122,33 +130,63 @@ def pack(backup: Backup, copy: Path, batch: Path, progress: Progress) -> None:
 
         file.write(bytes(_PREAMBLE.size))
         write(_LENGTH.pack(len(header)) + header)
-        while block := source.read(BLOCK_BYTES):
+        for block in _content(backup, copy, lists, progress):
             write(compressor.compress(block))
-            done += len(block)
-            progress("compress", done, backup.database_bytes)
         write(compressor.flush())
         file.seek(0)
-        file.write(_PREAMBLE.pack(MAGIC, VERSION, digest.digest()))
+        version = VERSION if lists else VERSION_WITHOUT_LISTS
+        file.write(_PREAMBLE.pack(MAGIC, version, digest.digest()))
         file.flush()
         sync_file(file.fileno())
 
 
-def unpack(path: Path, backup: Backup, database: Path, progress: Progress) -> None:
-    """Write the SQLite file that is in a verified backup."""
-    done = 0
-    with path.open("rb") as file, database.open("wb") as target:
+def _content(
+    backup: Backup, copy: Path, lists: Sequence[Path], progress: Progress
+) -> Iterator[bytes]:
+    with copy.open("rb") as source:
+        while block := source.read(BLOCK_BYTES):
+            yield block
+            progress("compress", source.tell(), backup.database_bytes)
+    for number, path in enumerate(lists, 1):
+        # Only a list that was never certified can be deleted meanwhile.
+        with suppress(FileNotFoundError), path.open("rb") as source:
+            name = path.name.encode()
+            yield _LIST.pack(len(name), os.fstat(source.fileno()).st_size) + name
+            while block := source.read(BLOCK_BYTES):
+                yield block
+        progress("final standings", number, len(lists))
+
+
+def unpack(
+    path: Path,
+    backup: Backup,
+    database: Path,
+    progress: Progress,
+    list_path: Callable[[str], Path] | None = None,
+) -> None:
+    """Write the SQLite file that is in a verified backup, and its lists if `list_path` is given."""
+    with path.open("rb") as file:
         file.seek(_PREAMBLE.size)
         (length,) = _LENGTH.unpack(file.read(_LENGTH.size))
         file.seek(length, os.SEEK_CUR)
         try:
-            for block in zstandard.ZstdDecompressor().read_to_iter(file, write_size=BLOCK_BYTES):
-                target.write(block)
-                done += len(block)
-                progress("unpack", done, backup.database_bytes)
-        except zstandard.ZstdError as error:
+            content = zstandard.ZstdDecompressor().stream_reader(file)
+            _extract(path, content, database, backup.database_bytes, progress)
+            while list_path is not None and (sizes := content.read(_LIST.size)):
+                name_bytes, size = _LIST.unpack(sizes)
+                target = list_path(content.read(name_bytes).decode(errors="replace"))
+                _extract(path, content, target, size, progress)
+        except (zstandard.ZstdError, struct.error) as error:
             raise StoreError(f"{path}: cannot be decompressed: {error}") from error
-    if done != backup.database_bytes:
-        raise StoreError(f"{path}: contains {done} bytes, expected {backup.database_bytes}")
+
+
+def _extract(path: Path, content: IO[bytes], target: Path, size: int, progress: Progress) -> None:
+    with target.open("wb") as file:
+        while block := content.read(min(BLOCK_BYTES, size - file.tell())):
+            file.write(block)
+            progress("unpack", file.tell(), size)
+        if file.tell() != size:
+            raise StoreError(f"{path}: contains {file.tell()} bytes, expected {size}")
 
 
 def _digest_of(file: IO[bytes], path: Path, progress: Progress) -> bytes:

@@ -37,6 +37,7 @@ from agent.store.archive import (
 from agent.store.flush import end_journal, recover, replay
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
+from agent.store.list_folder import RestoredLists, list_files, lists_folder
 from agent.store.lock import give, sync_file, sync_folder
 from agent.store.runs import sweep
 from agent.store.schema import (
@@ -69,10 +70,12 @@ def write_backup(
     *,
     progress: Progress = in_silence,
     overwrite: bool = False,
+    with_lists: bool = True,
 ) -> Backup:
     """Back up an agent's file, also while the agent writes to it.
 
-    Also the snapshot with which a new agent joins (agent/gossip/snapshots.py).
+    Also the snapshot with which a new agent joins (agent/gossip/snapshots.py), which omits the
+    lists of final standings. They are read last, because a list exists before its certificate.
 
     Raises:
         StoreError: `database` can't be read or is damaged, or `target` exists or can't be written.
@@ -84,7 +87,9 @@ def write_backup(
     try:
         with _copied(database, copy, progress) as journal:
             backup = _without_identity(copy, journal, taken_ms)
-        pack(backup, copy, batch, progress)
+        pack(
+            backup, copy, batch, progress, list_files(lists_folder(database)) if with_lists else ()
+        )
         batch.replace(target)
         sync_folder(target.parent)
     except sqlite3.Error as error:  # the disk filled up beside the copy
@@ -120,10 +125,10 @@ def adopt(
             as before.
     """
     backup, _ = verify(path, progress)
-    fresh = _beside(database, ".new")
+    fresh, lists = _beside(database, ".new"), RestoredLists(lists_folder(database))
     try:
         _remove(fresh)
-        unpack(path, backup, fresh, progress)
+        unpack(path, backup, fresh, progress, lists.path_for)
         with closing(open_writer(fresh)) as connection:
             identity = _take_over(connection, path, backup, identity_above, former_ring)
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
@@ -133,12 +138,14 @@ def adopt(
         moved_to = _move_aside(database)
         fresh.replace(database)
         sync_folder(database.parent)
+        lists.publish()  # last: they may hold names that the replaced database had erased
     except sqlite3.Error as error:
         raise StoreError(f"{database}: cannot be written: {damage(error)}") from error
     except OSError as error:
         raise StoreError(f"{database}: cannot be written: {error.strerror or error}") from error
     finally:
         _remove(fresh)
+        lists.discard()
     return Adopted(backup, identity, moved_to)
 
 

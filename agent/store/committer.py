@@ -20,7 +20,7 @@ from agent.limits import INT64_MAX
 from agent.replica.apply import apply, read_set
 from agent.replica.collection import DropSpaces
 from agent.replica.entries import CountedWrite, Write, coalesced, counted
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.replica.membership import Cause, Retirement
 from agent.replica.operation import Answer, Merged, Operation
 from agent.replica.received import Correction, Mend
@@ -166,10 +166,8 @@ class Committer:
                     retirement = RetireIncarnation(self.state.inc, Cause.BEHIND, detail)
                     self._run_transaction(commit, [retirement], now_ms)
                 return [self._mend(commit, mend)]
-            case StoreFinalChunks() | DeleteFinalChunks() as change:
-                if isinstance(change, StoreFinalChunks):
-                    change = change.compared_with(self.state)
-                return [self._store.change_final(change)]
+            case MarkUnchanged() as mark:
+                return [not mark.is_outdated(self.state) and self._store.mark_unchanged(mark)]
             case DropSpaces(spaces):
                 cells = self._store.drop_spaces([*filter(self.state.marks.collects, spaces)])
                 self.state = self.state.updated(records=self._store.state().records)
@@ -327,5 +325,5 @@ class Store(Protocol):
     def mend(self, rows: Sequence[Row], correction: Correction | None) -> int:
         """Put rows in the place of damaged cells, and correct sums, as one transaction."""
 
-    def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
-        """Keep rows of a final, or remove them, as one transaction; whether that changed any."""
+    def mark_unchanged(self, mark: MarkUnchanged) -> bool:
+        """Record that a window's live standings are those of a list."""

@@ -1,11 +1,9 @@
-"""The index of a copy of final standings: finds a member's row and the rows of a group.
+"""The index of a list of final standings: finds a member's row and the rows of a group.
 
-It is derived from the copy, local to this agent, and rebuilt if it is missing or corrupt. It holds
-row numbers but no names, so an erasure does not change it.
+It is stored in the list's file. It holds row numbers and 32-bit hashes, but no names.
 
     key                      body
-    (empty)                  the number of buckets; written last
-    m bucket                 per member: 4 bytes of its name's hash, and its row number
+    m bucket                 per member: the hash of its name and its row number, 4 bytes each
     g [grouping, value, n]   [size of the group, the first row of each page, page n of row numbers]
 
 Only page 0 of a group lists the first rows. Each body begins with a CRC-32 of its key and content.
@@ -14,29 +12,27 @@ Only page 0 of a group lists the first rows. Each body begins with a CRC-32 of i
 from __future__ import annotations
 
 import sqlite3
+import struct
 import zlib
 from array import array
 from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 import msgspec
 
 from agent.boards.final_rewards import Group
 from agent.boards.final_rows import FinalRow
-from agent.store.finals import Held
 
 BUCKET_MEMBERS = 256  # on average, so that a bucket fits one SQLite page
 GROUP_PAGE_ROWS = 500
-_COMPLETE = b""
+_MEMBER = struct.Struct(">II")
 
-IndexEntry: TypeAlias = tuple[bytes, bytes]
-
-
-class NotIndexed(Exception):
-    """The index of a copy is missing, incomplete or corrupt."""
+Entry: TypeAlias = tuple[bytes, bytes]
+"""A row of the table `entries`."""
 
 
 class _GroupPage(NamedTuple):
@@ -48,10 +44,28 @@ class _GroupPage(NamedTuple):
 _decode_page = msgspec.msgpack.Decoder(_GroupPage).decode
 
 
-def _locate(member: bytes, hash_: bytes, buckets: int) -> tuple[int, bytes]:
-    """A member's bucket and its fingerprint there."""
-    digest = blake2b(member, digest_size=8, key=hash_).digest()
-    return int.from_bytes(digest[:4]) % buckets, digest[4:]
+def name_hash(member: bytes) -> int:
+    """The 32-bit hash of a name, which is the same in every list."""
+    return int.from_bytes(blake2b(member, digest_size=4).digest())
+
+
+def entry_of(key: bytes, content: bytes) -> Entry:
+    """An entry with its checksum."""
+    return key, zlib.crc32(key + content).to_bytes(4) + content
+
+
+def content_of(db: sqlite3.Connection, key: bytes, default: bytes | None = None) -> bytes:
+    """Read an entry. Raises ValueError if it is corrupt, or missing without a default."""
+    row = db.execute("SELECT body FROM entries WHERE key = ?", (key,)).fetchone()
+    if row is None and default is not None:
+        return default
+    if row is None or type(row[0]) is not bytes or row[0] != entry_of(key, row[0][4:])[1]:
+        raise ValueError("the index of the final standings is corrupt")
+    return row[0][4:]
+
+
+def _buckets(members: int) -> int:
+    return members // BUCKET_MEMBERS + 1
 
 
 def _bucket_key(bucket: int) -> bytes:
@@ -62,86 +76,86 @@ def _group_key(group: Group, page: int) -> bytes:
     return b"g" + msgspec.msgpack.encode([*group, page])
 
 
-def _with_checksum(key: bytes, content: bytes) -> bytes:
-    return zlib.crc32(key + content).to_bytes(4) + content
-
-
 class IndexBuilder:
-    """Collects the rows of a copy, in order. Needs 8 bytes per row and 4 per row and grouping."""
+    """Collects the rows of a list in temporary tables, which SQLite spills to disk."""
 
-    def __init__(self, copy: Held) -> None:
-        self._hash = copy.hash
-        self._buckets = [bytearray() for _ in range(copy.members // BUCKET_MEMBERS + 1)]
-        self._groups: defaultdict[Group, array[int]] = defaultdict(lambda: array("I"))
-        self._rows = 0
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db = db
+        db.execute("CREATE TEMP TABLE members (hash INTEGER, number INTEGER)")
+        db.execute("CREATE TEMP TABLE grouped (grouping TEXT, value TEXT, number INTEGER)")
 
-    def add(self, rows: Iterable[FinalRow]) -> None:
-        """Add the next rows."""
-        for row in rows:
-            if row.member is not None:
-                bucket, fingerprint = _locate(row.member, self._hash, len(self._buckets))
-                self._buckets[bucket] += fingerprint + self._rows.to_bytes(4)
-            for group in row.groups.items() if row.groups else ():
-                self._groups[group].append(self._rows)
-            self._rows += 1
+    def add(self, rows: Sequence[FinalRow], first: int) -> None:
+        """Add consecutive rows, given the number of the first."""
+        numbered = list(enumerate(rows, first))
+        self._db.executemany(
+            "INSERT INTO members VALUES (?, ?)",
+            [(name_hash(row.member), at) for at, row in numbered if row.member is not None],
+        )
+        self._db.executemany(
+            "INSERT INTO grouped VALUES (?, ?, ?)",
+            [(*group, at) for at, row in numbered if row.groups for group in row.groups.items()],
+        )
 
-    def entries(self) -> Iterator[IndexEntry]:
-        """The entries to store, in this order."""
-        for number, bucket in enumerate(self._buckets):
-            yield _bucket_key(number), bytes(bucket)
-        for group, rows in self._groups.items():
+    def entries(self, members: int) -> Iterator[Entry]:
+        """The entries for a list of this many rows."""
+        buckets = _buckets(members)
+        named = self._db.execute("SELECT hash, number FROM members ORDER BY hash")
+        member = named.fetchone()
+        for bucket in range(buckets):
+            content = bytearray()
+            while member is not None and member[0] * buckets >> 32 == bucket:
+                content += _MEMBER.pack(*member)
+                member = named.fetchone()
+            yield entry_of(_bucket_key(bucket), bytes(content))
+        grouped = self._db.execute("SELECT * FROM grouped ORDER BY grouping, value, number")
+        for group, its in groupby(grouped, itemgetter(0, 1)):
+            rows = array("I", map(itemgetter(2), its))
             for page, start in enumerate(range(0, len(rows), GROUP_PAGE_ROWS)):
                 first_rows = [] if page else rows[::GROUP_PAGE_ROWS].tolist()
-                content = len(rows), first_rows, rows[start : start + GROUP_PAGE_ROWS].tolist()
-                yield _group_key(group, page), msgspec.msgpack.encode(content)
-        yield _COMPLETE, len(self._buckets).to_bytes(4)
-
-
-def store_entries(
-    db: sqlite3.Connection, copy: Held, entries: Sequence[IndexEntry], stored: int
-) -> bool:
-    """Store the entries that follow the first `stored`; False if the copy was deleted since."""
-    where = copy.space, copy.hash
-    if not db.execute("SELECT 1 FROM finals WHERE (space, hash) = (?, ?)", where).fetchone():
-        return False
-    if not stored:
-        db.execute("DELETE FROM final_index WHERE (space, hash) = (?, ?)", where)
-    if entries[-1][0] == _COMPLETE:
-        counted = db.execute("SELECT count(*) FROM final_index WHERE (space, hash) = (?, ?)", where)
-        if counted.fetchone()[0] != stored:
-            return False
-    db.executemany(
-        "REPLACE INTO final_index VALUES (?, ?, ?, ?)",
-        [(*where, key, _with_checksum(key, content)) for key, content in entries],
-    )
-    return True
+                fields = len(rows), first_rows, rows[start : start + GROUP_PAGE_ROWS].tolist()
+                yield entry_of(_group_key(group, page), msgspec.msgpack.encode(fields))
 
 
 class Index:
-    """Reads the index of one copy within a snapshot. Every method can raise NotIndexed."""
+    """Reads the index of a list with `members` rows. Its methods raise ValueError if corrupt."""
 
-    def __init__(self, db: sqlite3.Connection, copy: Held) -> None:
+    def __init__(self, db: sqlite3.Connection, members: int) -> None:
         self._db = db
-        self._copy = copy
+        self._buckets = _buckets(members)
         self._pages: dict[tuple[Group, int], _GroupPage] = {}
-        self._buckets = int.from_bytes(self._required(_COMPLETE))
 
     def candidates(self, member: bytes) -> Iterator[int]:
         """The numbers of the rows that may be a member's; the caller compares the names."""
-        bucket, fingerprint = _locate(member, self._copy.hash, self._buckets)
-        content = self._required(_bucket_key(bucket))
-        at = content.find(fingerprint)
+        hash_ = name_hash(member)
+        content = content_of(self._db, _bucket_key(hash_ * self._buckets >> 32))
+        at = content.find(packed := hash_.to_bytes(4))
         while at >= 0:
-            if at % 8 == 0:
+            if at % _MEMBER.size == 0:
                 yield int.from_bytes(content[at + 4 : at + 8])
-            at = content.find(fingerprint, at + 1)
+            at = content.find(packed, at + 1)
+
+    def name_hashes(self) -> Iterator[list[int]]:
+        """The hashes of all names in ascending order, a bucket at a time."""
+        for bucket in range(self._buckets):
+            content = content_of(self._db, _bucket_key(bucket))
+            yield [hash_ for hash_, _ in _MEMBER.iter_unpack(content)]
+
+    def without(self, members: Iterable[tuple[bytes, int]]) -> dict[bytes, bytes]:
+        """The entries that change when some names, each with its row number, are removed."""
+        contents: dict[bytes, bytes] = {}
+        for name, number in members:
+            removed = name_hash(name), number
+            key = _bucket_key(removed[0] * self._buckets >> 32)
+            kept = _MEMBER.iter_unpack(contents.get(key) or content_of(self._db, key))
+            contents[key] = b"".join(_MEMBER.pack(*each) for each in kept if each != removed)
+        return dict(entry_of(*each) for each in contents.items())
 
     def size(self, group: Group) -> int:
         """The number of rows in a group."""
         return self._page(group, 0).size
 
     def count_before(self, group: Group, number: int) -> int:
-        """How many of the copy's first `number` rows are in a group."""
+        """How many of the list's first `number` rows are in a group."""
         page = max(0, bisect_left(self._page(group, 0).first_rows, number) - 1)
         return page * GROUP_PAGE_ROWS + bisect_left(self._page(group, page).rows, number)
 
@@ -154,23 +168,6 @@ class Index:
 
     def _page(self, group: Group, page: int) -> _GroupPage:
         if (group, page) not in self._pages:
-            key = _group_key(group, page)
-            content = self._required(key) if page else self._content(key)
+            content = content_of(self._db, _group_key(group, page), None if page else b"")
             self._pages[group, page] = _decode_page(content) if content else _GroupPage(0, [], [])
         return self._pages[group, page]
-
-    def _required(self, key: bytes) -> bytes:
-        if (content := self._content(key)) is None:
-            raise NotIndexed
-        return content
-
-    def _content(self, key: bytes) -> bytes | None:
-        row = self._db.execute(
-            "SELECT body FROM final_index WHERE (space, hash, key) = (?, ?, ?)",
-            (self._copy.space, self._copy.hash, key),
-        ).fetchone()
-        if row is None:
-            return None
-        if type(row[0]) is not bytes or row[0] != _with_checksum(key, row[0][4:]):
-            raise NotIndexed
-        return row[0][4:]

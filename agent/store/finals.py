@@ -1,61 +1,49 @@
-"""Copies of finals: store the standings of closed windows in chunks of rows.
+"""Reads the marks of final standings, and tracks which windows have changed since their list.
 
-They are no cells: a copy is what an agent made of its own cells, or fetched and checked against a
-certificate's hash, and never changes but for the names of the erased. It is complete once its row
-in `finals` is there, which is written with its last chunk.
+A row of `finals` says that this shard's live standings have equalled a list. A flush sets its
+`late` when the window changes or a ban of one of its members is lifted.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Collection, Iterable
 
-from agent.boards.final_rows import FinalRow, unpack_chunk
-from agent.boards.finals import Final, final_of
+from agent.boards.finals import Final, final_of, kind_in
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
+from agent.store.final_list import Held
+from agent.store.list_folder import ListFolder
 from agent.store.lookup import above
 from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
 
 
-class Held(NamedTuple):
-    """A complete copy."""
-
-    space: bytes
-    hash: bytes
-    members: int
-
-
-def keep_or_discard(
-    db: sqlite3.Connection, operation: StoreFinalChunks | DeleteFinalChunks
-) -> bool:
-    """Keep chunks or remove copies, within the writer's transaction; whether that changed any."""
-    space = operation.space
-    if isinstance(operation, DeleteFinalChunks):
-        kept = {*operation.kept}
-        hashes = hashes_of(db, space) - kept
-        keys = [(space, each) for each in sorted(hashes)]
-        db.executemany("DELETE FROM final_chunks WHERE space = ? AND hash = ?", keys)
-        db.executemany("DELETE FROM finals WHERE space = ? AND hash = ?", keys)
-        return bool(hashes)
-    db.executemany(
-        "REPLACE INTO final_chunks VALUES (?, ?, ?, ?)",
-        [(space, operation.hash, number, chunk) for number, chunk in operation.chunks],
-    )
-    if operation.members is not None:
-        db.execute(
-            "REPLACE INTO finals VALUES (?, ?, ?, ?)",
-            (space, operation.hash, operation.members, operation.late),
-        )
+def mark_unchanged(db: sqlite3.Connection, mark: MarkUnchanged) -> bool:
+    """Store a mark, within the writer's transaction."""
+    db.execute("REPLACE INTO finals VALUES (?, ?, ?, 0)", (mark.space, mark.hash, mark.members))
     return True
+
+
+def possibly_late(snapshot: SqliteSnapshot, lists: Iterable[Held]) -> list[Held]:
+    """The lists from which the live standings may differ. Lifted bans must have been flushed."""
+    changed, query = snapshot.late(), "SELECT late FROM finals WHERE (space, hash) = (?, ?)"
+    return [
+        held
+        for held in lists
+        if held.space in changed or snapshot.connection.execute(query, held[:2]).fetchone() != (0,)
+    ]
 
 
 def final_in(snapshot: Snapshot, space: bytes) -> Final:
     """What is said about the final of the window in a space."""
-    return final_of(snapshot.slots_of(MARKS_SPACE, space))
+    return final_of(snapshot.slots_of(MARKS_SPACE, space), snapshot.state.shard)
+
+
+def certified_spaces(snapshot: SqliteSnapshot, prefix: bytes = b"") -> list[bytes]:
+    """The windows with a prefix that have a certificate."""
+    return snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix)
 
 
 def certified_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple[bytes, int], int]:
@@ -67,69 +55,26 @@ def certified_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tupl
     return first_ms
 
 
-def held_of(snapshot: SqliteSnapshot, space: bytes) -> list[Held]:
-    """The complete copies of a window."""
-    return _held(snapshot, "WHERE space = ?", space)
-
-
-def held_late(snapshot: SqliteSnapshot) -> list[Held]:
-    """The complete copies from which the live standings may differ.
-
-    Of bans that were lifted only the tables say it.
-    """
-    changed = [held for space in snapshot.late() for held in held_of(snapshot, space)]
-    return sorted({*_held(snapshot, "WHERE late"), *changed})
-
-
-def _held(snapshot: SqliteSnapshot, which: str, *values: bytes) -> list[Held]:
-    rows = snapshot.connection.execute(
-        f"SELECT space, hash, members FROM finals {which}",  # noqa: S608 -- constants
-        values,
-    )
-    return [Held(*row) for row in rows]
-
-
-def hashes_of(db: sqlite3.Connection, space: bytes) -> set[bytes]:
-    """The hashes of all copies of a window, complete or not."""
-    rows = db.execute(
-        "SELECT DISTINCT hash FROM final_chunks WHERE space = ?"
-        " UNION SELECT hash FROM finals WHERE space = ?",
-        (space, space),
-    )
-    return {each for (each,) in rows}
-
-
 def finals_lacking(
-    snapshot: SqliteSnapshot, names: Collection[str], spaces: Iterable[bytes] | None = None
+    snapshot: SqliteSnapshot,
+    lists: ListFolder,
+    names: Collection[str],
+    spaces: Iterable[bytes] | None = None,
 ) -> dict[bytes, list[str]]:
     """By window, the agents that have not certified the final whose rows are here.
 
     An agent certifies only once it has the rows itself. `spaces`: all where None.
     """
     lacking = {}
-    for space in snapshot.marked([Kind.CERTIFICATE]) if spaces is None else spaces:
+    for space in certified_spaces(snapshot) if spaces is None else spaces:
         final = final_in(snapshot, space)
         told = final.in_force
-        if told is None or told.hash not in {held.hash for held in held_of(snapshot, space)}:
+        if told is None or told.hash not in lists.of(space):
             continue
         behind = [name for name in names if (told.version, name) not in final.certificates]
         if behind:
             lacking[space] = behind
     return lacking
-
-
-def rows_of(snapshot: SqliteSnapshot, space: bytes, hash_: bytes) -> Iterator[FinalRow]:
-    """All rows of a copy, in order.
-
-    Raises:
-        ValueError: a chunk can't be read.
-    """
-    rows = snapshot.connection.execute(
-        "SELECT body FROM final_chunks WHERE space = ? AND hash = ? ORDER BY number",
-        (space, hash_),
-    )
-    for (chunk,) in rows:
-        yield from unpack_chunk(chunk)
 
 
 def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
@@ -146,24 +91,3 @@ def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
         prefixes.append(marks[0].row.member[: len(prefix) + len(NO_SHAPE)])
         after = above(prefixes[-1])
     return prefixes
-
-
-def chunk_of(snapshot: SqliteSnapshot, space: bytes, hash_: bytes, number: int) -> bytes | None:
-    """One chunk of a copy; None if it is not stored."""
-    row = snapshot.connection.execute(
-        "SELECT body FROM final_chunks WHERE space = ? AND hash = ? AND number = ?",
-        (space, hash_, number),
-    ).fetchone()
-    return None if row is None else bytes(row[0])
-
-
-def chunks_after(
-    snapshot: SqliteSnapshot, rowid: int, limit: int
-) -> list[tuple[int, bytes, bytes, int, bytes]]:
-    """The next chunks of all copies, as (rowid, space, hash, number, body)."""
-    rows = snapshot.connection.execute(
-        "SELECT rowid, space, hash, number, body FROM final_chunks WHERE rowid > ?"
-        " ORDER BY rowid LIMIT ?",
-        (rowid, limit),
-    )
-    return [(at, space, hash_, n, bytes(body)) for at, space, hash_, n, body in rows]

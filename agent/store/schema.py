@@ -14,9 +14,8 @@
     seen     incarnation -> the greatest seq of any row that was here, claimed or not
     fences   incarnation -> its newest known process
     cursors  how far each log of a peer has been read
-    finals   complete copies of windows' standings, by their hash: finals.py
-    final_chunks  their rows, a thousand in one
-    final_index   finds members and groups in a copy: final_index.py
+    finals   the lists of final standings that the live cells have equalled: finals.py
+    final_chunks  the rows of lists that older versions stored here, until their conversion
     final_feed    the order in which this agent has listed final standings: final_feed.py
 
 Migrations are those of sqlite-utils: `sqlite-utils schema tallyring.db` and `sqlite-utils rows
@@ -150,15 +149,10 @@ CREATE TABLE garbage (run INTEGER PRIMARY KEY)
 }
 
 # Derived from the tables above. They are no migration, so that older versions still open the file,
-# its backups and its snapshots. The trigger also runs in those versions.
+# its backups and its snapshots. Version 0.3 kept the indexes of final standings here.
 DERIVED = """
-CREATE TABLE IF NOT EXISTS final_index (
-    space BLOB NOT NULL, hash BLOB NOT NULL, key BLOB NOT NULL, body BLOB NOT NULL,
-    UNIQUE (space, hash, key)
-);
-CREATE TRIGGER IF NOT EXISTS delete_final_index AFTER DELETE ON finals BEGIN
-    DELETE FROM final_index WHERE space = old.space AND hash = old.hash;
-END;
+DROP TRIGGER IF EXISTS delete_final_index;
+DROP TABLE IF EXISTS final_index;
 CREATE TABLE IF NOT EXISTS final_feed (
     number INTEGER PRIMARY KEY, id BLOB NOT NULL UNIQUE, mark BLOB NOT NULL, board TEXT NOT NULL,
     body BLOB NOT NULL

@@ -35,6 +35,7 @@ from agent.replica.exchange import Boot, Reading
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Ring, unpack_retirement
 from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
+from agent.shards import shard_in
 from agent.store.key_index import KeyIndex
 from agent.store.lookup import (
     BLOB,
@@ -563,7 +564,7 @@ def view_of(
     """
     row = db.execute(
         "SELECT agent, inc, log, seq, lsn, hlc, boot, nonce, burnt, complete, facts, cells,"
-        " commits FROM state"
+        " commits, ring FROM state"
     ).fetchone()
 
     cursors = db.execute("SELECT log, agent, lsn FROM cursors ORDER BY rowid")
@@ -593,6 +594,7 @@ def view_of(
         bans=load_bans(db) if bans is None else bans,
         erased=load_erasures(db) if erased is None else erased,
         aside=_aside_of(db),
+        shard=shard_in(row[13]),
     )
     return View(state, row[12], row[11])
 

@@ -1,28 +1,21 @@
 """Split: leaves a database with the members of one shard.
 
 It is that of a shard with more members, made anew for this one (`adopt`). What all shards have in
-common stays. Each agent does the same with its own file, so all come to the same: also finals are
-parted, each with a hash of its own, as if the shard had always been one.
+common stays. Each agent does the same with its own file, so all come to the same. Final standings
+stay whole: shard 0 keeps their marks, and their lists do not move (list_folder.py).
 """
 
 from __future__ import annotations
 
 import shutil
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from agent.boards.final_rows import (
-    CHUNK_ROWS,
-    FinalHash,
-    FinalRow,
-    pack_chunk,
-    split_chunk,
-    unpack_chunk,
-)
-from agent.boards.finals import PASSING_KINDS, Final, order_of
+from agent.boards.erasures import Erasures
+from agent.boards.finals import FINAL_KINDS, SHARDED_KINDS
 from agent.config import SHARDS, Config
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.sketch import SKETCH_MEMBER
@@ -32,11 +25,13 @@ from agent.errors import ConfigError, StoreError
 from agent.shards import config_of, shard_of
 from agent.store.archive import Progress, in_silence
 from agent.store.backup import adopt
+from agent.store.final_list import chunk_count, rows_in, unpaced
 from agent.store.identity import Identity
+from agent.store.list_folder import ListFolder, lists_folder
 from agent.store.lock import DATABASE, make_folder, sync_folder
+from agent.store.old_lists import old_chunk, old_copies, old_spaces
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
-from agent.store.snapshot import view_of
 from agent.store.tables import Tables
 
 NEW = ".new"  # behind the name of a folder that is being made
@@ -125,7 +120,7 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
 
     connection.create_function("is_mine", 1, is_mine, deterministic=True)
     connection.execute("BEGIN IMMEDIATE")
-    _part_finals(connection, shard, shards)
+    _keep_final_marks(connection, shard, shards)
     sketch, top = SKETCH_MEMBER, bytes([Kind.TOP])
     connection.execute(
         f"DELETE FROM cells WHERE {_OF_BOARDS} AND CASE WHEN member <> ? THEN NOT is_mine(member)"  # noqa: S608 -- constants
@@ -146,99 +141,51 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
     return sums.cells
 
 
-def _part_finals(connection: sqlite3.Connection, shard: int, shards: int) -> None:
-    """Leave the finals with the members of this shard, and their certificates with new hashes."""
-    erased = view_of(connection).state.erased
+def convert_before_split(database: Path, shards: int, *, dry_run: bool) -> None:
+    """Move the final standings that an older version stored out of a stopped agent's database.
 
-    def is_mine(row: FinalRow) -> bool:
-        if row.member is None or erased.closed(row.member):  # a peer may lack the name
-            return 2 * shard < shards
-        return shard_of(row.member, shards) == shard
-
-    parted: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
-    finals = connection.execute("SELECT space, hash, late FROM finals").fetchall()
-    for space, old, late in finals:
-        rows = _rows_left(connection, space, old, is_mine, shards // 2)
-        first = connection.execute(
-            "SELECT body FROM final_chunks WHERE (space, hash, number) = (?, ?, 0)", (space, old)
-        ).fetchone()
-        rewards = None if first is None else split_chunk(first[0])[0]
-        hash_, chunks, chunk = FinalHash(space, rewards), list[bytes](), list[FinalRow]()
-        for row in rows:
-            hash_.add(row)
-            chunk.append(row)
-            if len(chunk) == CHUNK_ROWS:
-                chunks.append(pack_chunk(chunk, None if chunks else rewards))
-                chunk.clear()
-        if chunk or not chunks:  # a peer fetches one chunk even of a list without rows
-            chunks.append(pack_chunk(chunk, None if chunks else rewards))
-        connection.execute("DELETE FROM final_chunks WHERE space = ? AND hash = ?", (space, old))
-        connection.execute("DELETE FROM finals WHERE space = ? AND hash = ?", (space, old))
-        parted[space, old] = new, members = hash_.digest(), hash_.members
-        # Also without rows: an uncertified shard would add its late entries to this version.
-        connection.execute("REPLACE INTO finals VALUES (?, ?, ?, ?)", (space, new, members, late))
-        connection.executemany(
-            "REPLACE INTO final_chunks VALUES (?, ?, ?, ?)",
-            [(space, new, number, each) for number, each in enumerate(chunks)],
-        )
-    _part_certificates(connection, parted)
-
-
-def _rows_left(
-    connection: sqlite3.Connection,
-    space: bytes,
-    hash_: bytes,
-    is_mine: Callable[[FinalRow], bool],
-    former_shards: int,
-) -> Iterator[FinalRow]:
-    """The rows of this shard, with their ranks among themselves; equal ranks stay equal.
-
-    Args:
-        former_shards: the shard count under which each row keeps its former number.
+    Raises:
+        StoreError: they belong to several shards, which only running agents can convert.
     """
-    chunks = connection.execute(
-        "SELECT body FROM final_chunks WHERE space = ? AND hash = ? ORDER BY number", (space, hash_)
-    ).fetchall()
-    number, rank, before = 0, 0, None
-    for former, row in enumerate(row for (chunk,) in chunks for row in unpack_chunk(chunk)):
-        if is_mine(row):
-            number += 1
-            rank = rank if row.rank == before else number
-            before = row.rank
-            origins = {**(row.origins or {}), former_shards: former}
-            yield row._replace(rank=rank, origins=origins)
+    try:
+        with (
+            closing(open_reader(database)) as db,
+            closing(ListFolder(lists_folder(database))) as lists,
+        ):
+            spaces = old_spaces(db)
+            if spaces and shards > 1:
+                raise StoreError(
+                    f"{database}: holds final standings of an older version; run all agents of this"
+                    f" version with ring.shards = {shards} until they log finals_converted"
+                )
+            for held in (held for space in spaces for held in old_copies(db, space)):
+                if not dry_run and held.hash not in lists.of(held.space):
+                    numbers = range(chunk_count(held.members))
+                    chunks = (old_chunk(db, *held[:2], number) or b"" for number in numbers)
+                    with suppress(ValueError):  # a corrupt list is fetched from a peer
+                        lists.add(held.space, *rows_in(chunks), Erasures, unpaced, held)
+    except sqlite3.Error as error:
+        raise StoreError(f"{database}: {damage(error)}") from error
 
 
-def _part_certificates(
-    connection: sqlite3.Connection, parted: dict[tuple[bytes, bytes], tuple[bytes, int]]
-) -> None:
-    """Replace the finals' hashes in the certificates; unfinished certifications start again."""
-    marks = connection.execute("SELECT id FROM spaces WHERE space = ?", (MARKS_SPACE,)).fetchone()
-    if marks is None:
-        return
-    catalog = view_of(connection).state.catalog
+def _keep_final_marks(connection: sqlite3.Connection, shard: int, shards: int) -> None:
+    """Leave the marks of final standings only in shard 0, under the kinds of a sharded ring."""
+    connection.execute("DELETE FROM final_chunks")
+    if shard:
+        connection.execute("DELETE FROM final_feed")
     cells = connection.execute(
-        "SELECT member, slot, major, minor, body FROM cells WHERE space = ?", marks
+        "SELECT space, member, slot, major, minor, body FROM cells"
+        " WHERE space IN (SELECT id FROM spaces WHERE space = ?)",
+        (MARKS_SPACE,),
     ).fetchall()
-    for space, slot, major, minor, content in cells:
-        key = (*marks, space, slot)
-        final = Final()
-        final.take(slot, (major, minor, content))
-        certificates = [certificate for _, certificate in final.certificates.values()]
-        if slot[0] not in PASSING_KINDS and not certificates:
-            continue
-        new, members = b"", 0
-        for certificate in certificates:
-            new, members = parted.get((space, certificate.hash), (b"", 0))
-        if not new:
+    for run, space, slot, major, minor, body in cells:
+        key, renamed = (run, space, slot), SHARDED_KINDS.get(slot[0])
+        if not shard and renamed is not None and shards == 2:
+            new = renamed.to_bytes() + slot[1:]
+            mark = fingerprint((MARKS_SPACE, space, new, major, minor, body, 0, 0))
+            connection.execute(
+                "UPDATE cells SET slot = ?, print = ? WHERE (space, member, slot) = (?, ?, ?)",
+                (new, mark, *key),
+            )
+        elif renamed is not None or (shard and slot[0] in FINAL_KINDS):
             connection.execute("DELETE FROM cells WHERE (space, member, slot) = (?, ?, ?)", key)
-            continue
-        (old,) = certificates
-        placed = catalog.placed(space)
-        order = old.order or (None if placed is None else order_of(placed.encoding))
-        body = old._replace(hash=new, members=members, order=order).packed()
-        mark = fingerprint((MARKS_SPACE, space, slot, major, minor, body, 0, 0))
-        connection.execute(
-            "UPDATE cells SET body = ?, print = ? WHERE (space, member, slot) = (?, ?, ?)",
-            (body, mark, *key),
-        )

@@ -32,13 +32,13 @@ from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
 from agent.replica.exchange import Boot
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.archive import Progress
-from agent.store.finals import keep_or_discard
+from agent.store.finals import mark_unchanged
 from agent.store.flush import (
     DURABLE,
     SWEEP_ROWS,
@@ -52,6 +52,7 @@ from agent.store.flush import (
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
+from agent.store.list_folder import ListFolder, lists_folder
 from agent.store.lock import file_ids, flush_lock
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
@@ -151,6 +152,7 @@ class SqliteStore:
                 self._runs = Runs(self._reader)
             except sqlite3.Error as error:
                 raise StoreError(f"{path}: {damage(error)}") from error
+            self.lists = ListFolder(lists_folder(path))
             on_failure.pop_all()
 
     # --- reading --------------------------------------------------------------------------------
@@ -606,16 +608,16 @@ class SqliteStore:
         """Whether routine flushes should wait: see `tables_written`."""
         return time.monotonic() < self._reserved_until
 
-    def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
-        """Keep rows of a final, or remove them, as one transaction; whether that changed any.
+    def mark_unchanged(self, mark: MarkUnchanged) -> bool:
+        """Record that a window's live standings are those of a list.
 
-        What is not in the tables yet makes a copy count as late there, which costs a comparison.
+        Earlier changes that are flushed afterwards undo that, which costs a comparison.
 
         Raises:
             sqlite3.Error: nothing was changed.
         """
         self._reserved_until = 0.0
-        return self._on_tables(lambda db: keep_or_discard(db, operation))
+        return self._on_tables(lambda db: mark_unchanged(db, mark))
 
     def change_derived(self, job: Callable[[sqlite3.Connection], Done]) -> Done:
         """Change derived tables (schema.py) in one transaction, without blocking commits.
@@ -740,6 +742,7 @@ class SqliteStore:
         for segment in (*self._former, *([self._journal.segment] if self._journal else [])):
             os.close(segment.file)
         self._end_flusher()
+        self.lists.close()
         self._reader.close()
         with self._exit_if_sync_fails():
             try_checkpoint(self._db)

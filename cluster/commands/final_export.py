@@ -134,6 +134,8 @@ class Hashes:
             raise ValueError("the shard fields do not match the header")
         if not 0 <= shard < len(self._parts):
             raise ValueError(f"shard {shard} is out of range for {len(self._parts)} shards")
+        if self._order is None and line.shard_rank not in (UNSET, line.rank):
+            raise ValueError(f"rank {line.rank} is not the certified rank {line.shard_rank}")
         before, self._before = self._before, line
         tied = before is not None and (before.score, before.rank) == (line.score, line.rank)
         if line.rank != line.row + 1 and not tied:

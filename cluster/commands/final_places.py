@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
-from agent.boards.final_order import GroupRanks
-from agent.boards.final_rewards import Group, Rewards, group_of, unranked_places
+from agent.boards.final_rewards import Group, GroupRanks, Rewards, group_of, unranked_places
 from agent.finals.export_lines import HeaderLine, RowLine
 
 

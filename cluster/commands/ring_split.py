@@ -68,7 +68,7 @@ def _split_one(config: Config, old: int, half: int, *, dry_run: bool) -> dict[in
     from agent.store.backup import write_backup
     from agent.store.identity import identity_of
     from agent.store.lock import DATABASE, locked
-    from agent.store.split import lacks_writes, make_shard
+    from agent.store.split import convert_before_split, lacks_writes, make_shard
 
     before = replace(config, ring=replace(config.ring, shards=half))
     source, now_ms = config_of(before, old), time.time_ns() // 1_000_000
@@ -96,7 +96,8 @@ def _split_one(config: Config, old: int, half: int, *, dry_run: bool) -> dict[in
         tempfile.TemporaryDirectory(prefix="split-", dir=folder) as place,
     ):
         copy = Path(place) / "split.backup"
-        write_backup(database, copy, now_ms, progress=report)
+        convert_before_split(database, source.ring.shards, dry_run=dry_run)
+        write_backup(database, copy, now_ms, progress=report, with_lists=False)
         return {
             owner.served[0]: make_shard(
                 copy,

@@ -303,7 +303,7 @@ def _ranks_of_shards(parts: Sequence[RanksAnswer | None]) -> RanksAnswer:
 
 
 def _most(parts: Sequence[FinalsStatus]) -> FinalsStatus:
-    """The most of each number: a window is nearly always one of several shards."""
+    """The most of each number. Only shard 0 certifies, but any shard can have trouble."""
     waiting = Counter[str]()
     for part in parts:
         waiting |= Counter(part.waiting)

@@ -17,6 +17,7 @@ from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import field_changes, preview
 from agent.service.boards.score_limits import check_scores_fit
 from agent.service.dispatch import Context, Request, action
+from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
 
 
@@ -117,6 +118,7 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     if isinstance(change, Define) and current is not None and current.definition is not None:
         proposed, _ = preview(services, change)
         await check_scores_fit(services, current, proposed.board(change.board))
+        await check_seasons_are_new(services, current, proposed.board(change.board))
     if is_preview:
         catalog, changed = preview(services, change)
     else:

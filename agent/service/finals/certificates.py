@@ -1,24 +1,19 @@
-"""Certificates of finals, as answers show them: versions, agents that agreed, times.
-
-Those of a window's shards are merged into one.
-"""
+"""Certificates of finals, as answers show them: versions, agents that agreed, times."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import chain
 from typing import Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.finals import Certificate, Final, Order, Override
+from agent.boards.final_rows import Order
+from agent.boards.finals import Certificate, Final, Override
 from agent.boards.score_format import ScoreFormat
 from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339
-from agent.finals.steps import waits
-from agent.replica.state import State
 from agent.service.answers import answer_from, time_text
+from agent.service.services import Services
 
 Mode = Literal["unanimous", "override", "deadline"]
 _NO_OVERRIDE = Override(0, NEVER_MS, (), "", "")
@@ -34,7 +29,7 @@ class CertificateAnswer(msgspec.Struct):
     members: the number of rows.
     agents: the agents required to agree, or their count if the names are too long to store.
     certified_at: when each agent certified or adopted this version.
-    order: the sort parameters for merging shards; present only for a single shard.
+    order: the sort parameters; present only if `shard` was requested on a sharded ring.
     score_format: the board's decimals or columns, if it had any.
     """
 
@@ -80,7 +75,7 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
         reason=override.reason,
         by=override.by,
         began_at=time_text(override.at_ms),
-        order=certificate.order or UNSET,
+        order=UNSET,
         score_format=UNSET if certificate.score_format.plain else certificate.score_format,
         certified_at={
             agent: rfc3339(ms)
@@ -92,15 +87,10 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
 
 def history_of(final: Final, shown: Certificate) -> list[CertificateAnswer]:
     """The other certified versions, newest first; both versions of a conflict."""
-    others = {
-        certificate[:2]: certificate
-        for _, certificate in final.certificates.values()
-        if certificate[:2] != shown[:2]
-    }
-    return [certificate_answer(final, others[key]) for key in sorted(others, reverse=True)]
+    return [certificate_answer(final, each) for each in final.lists if each[:2] != shown[:2]]
 
 
-def pending_of(state: State, space: bytes, final: Final) -> PendingFinal | None:
+def pending_of(services: Services, space: bytes, final: Final) -> PendingFinal | None:
     """The version that an override began and that is not certified yet."""
     override = final.override
     certificate = final.in_force
@@ -110,31 +100,5 @@ def pending_of(state: State, space: bytes, final: Final) -> PendingFinal | None:
         PendingFinal,
         override,
         began_at=rfc3339(override.at_ms),
-        waits_for=waits(space, final, state).agents,
-    )
-
-
-def merged_certificate(
-    parts: Sequence[CertificateAnswer | None], combined_hash: bytes
-) -> CertificateAnswer:
-    """The certificate over those of all shards; None for one in which nothing was counted.
-
-    An agent has certified it once all of its shards have.
-    """
-    known = [part for part in parts if part is not None]
-    newest = max(known, key=lambda part: (part.version, part.began_at or "", bool(part.without)))
-    names = [part.agents for part in known if isinstance(part.agents, list)]
-    # An empty shard that has expired stays at its version, but excludes nobody's entries.
-    exclusions = [part.without for part in known if part.members or part.version == newest.version]
-    everywhere = set.intersection(*(set(part.certified_at) for part in known))
-    return msgspec.structs.replace(
-        newest,
-        order=UNSET,
-        hash=combined_hash.hex(),
-        members=sum(part.members for part in known),
-        agents=sorted({*chain(*names)}) if len(names) == len(known) else newest.agents,
-        without=sorted({*chain(*exclusions)}),
-        certified_at={
-            name: max(part.certified_at[name] for part in known) for name in sorted(everywhere)
-        },
+        waits_for=services.certifier.waits_for(space, final),
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from itertools import chain
@@ -13,21 +12,14 @@ from msgspec import UNSET, UnsetType
 from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate
 from agent.entry import Score
-from agent.errors import NotFound
+from agent.finals.shard_calls import SHARD_LATE
 from agent.finals.standings import LATE_SHOWN_MAX
 from agent.limits import PAGE_DEFAULT
 from agent.service.answers import time_text
-from agent.service.dispatch import Context, Coordinated, action, from_first_row, run_in
-from agent.service.finals.copy_reads import read_copy
-from agent.service.finals.lookup import (
-    FinalRequest,
-    certificate_of,
-    check_held,
-    find_final,
-    name_of_final,
-)
-from agent.service.finals.shards import finals_of_shards, whole_final
-from agent.store.final_copy import CopyReader
+from agent.service.dispatch import Context, action
+from agent.service.finals.list_reads import read_list
+from agent.service.finals.lookup import FinalRequest, certificate_of, find_final
+from agent.store.final_list import ListReader
 from agent.store.pace import Pace
 
 
@@ -75,60 +67,30 @@ class LateAnswer(msgspec.Struct):
 
 
 class ShowLate(FinalRequest):
-    """A page of both lists."""
+    """A page of both lists. Shard 0 has all of their items."""
 
     offset: int = 0
     limit: int = PAGE_DEFAULT
     shard: int | None = None
 
 
-async def _merge_shards(context: Context, request: ShowLate) -> LateAnswer:
-    """Combine the lists of all certified shards. A banned member's rank is that in its shard."""
-    name = name_of_final(context.services, request)
-    (shards,) = await finals_of_shards(context.services, [name])
-    whole = whole_final(name, shards, None)
-    # The generation is explicit, so that a concurrent reset cannot change it.
-    page = msgspec.structs.replace(from_first_row(request), generation=name.generation)
-    known: list[LateAnswer] = await asyncio.gather(
-        *(run_in(context, shard, show_late, page) for shard, part in enumerate(whole.parts) if part)
-    )
-    if [part.hash for part in known] != [part.hash for part in whole.parts if part]:
-        raise NotFound(
-            "not_certified",
-            f"a new version of {name.window} is certified in only some shards",
-            hint="retry when it is certified in all shards",
-        )
-    offset, end = request.offset, request.offset + request.limit
-    entries = sorted(chain(*(part.entries for part in known)), key=lambda entry: entry.member)
-    banned = sorted(chain(*(part.banned_entries for part in known)), key=lambda entry: entry.rank)
-    return msgspec.structs.replace(
-        known[0],
-        version=whole.certificate.version,
-        hash=whole.certificate.hash,
-        late=sum(part.late for part in known),
-        banned=sum(part.banned for part in known),
-        offset=offset,
-        entries=entries[offset:end],
-        banned_entries=banned[offset:end],
-    )
-
-
-@action("read", placement=Coordinated(_merge_shards))
+@action("read", placement="policy")
 async def show_late(context: Context, request: ShowLate) -> LateAnswer:
     """List score changes and bans since a window was certified."""
     services = context.services
     requested = await find_final(services, request)
-    certificate = certificate_of(services, requested, None)
-    check_held(requested, certificate)
-    board = requested.board.name
-    state = services.queue.state
-    hides = partial(state.bans.hides, board=board)
-    count, banned = 0, list[BannedEntry]()
-    if state.bans.hidden_sum(board):
-        count, banned = await read_copy(
-            services, requested.held[certificate.hash], partial(_banned, certificate, hides)
-        )
-    late = services.certifier.late_of(requested.space)
+    certificate = await certificate_of(services, requested, None)
+    state, board, held = services.queue.state, requested.board.name, requested.held(certificate)
+    has_bans = bool(state.bans.hidden_sum(board)) and not request.shard
+    hides = partial(state.bans.hides, board=board) if has_bans else None
+    count, banned = await read_list(
+        services, requested, certificate, partial(_banned, certificate, hides)
+    )
+    own = services.certifier.late.of(held)
+    shards = [(own.members, [*own.shown]), *await SHARD_LATE.ask_others(services.shards, held)]
+    if request.shard:
+        shards = []
+    shown = sorted(chain(*(each for _, each in shards)), key=lambda late: late.member)
     offset, limit = request.offset, request.limit
     end = offset + limit
     return LateAnswer(
@@ -137,7 +99,7 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
         window=requested.window,
         version=certificate.version,
         hash=certificate.hash.hex(),
-        late=late.members,
+        late=sum(members for members, _ in shards),
         banned=count,
         offset=offset,
         shown_max=LATE_SHOWN_MAX,
@@ -150,7 +112,7 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
                 final_groups=UNSET if member.groups is None else member.groups[0],
                 live_groups=UNSET if member.groups is None else member.groups[1],
             )
-            for member in late.shown[offset:end]
+            for member in shown[:LATE_SHOWN_MAX][offset:end]
             if not state.erased.closed(member.member)
         ],
         banned_entries=banned[offset:end],
@@ -158,10 +120,12 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
 
 
 def _banned(
-    certificate: Certificate, hides: Callable[[bytes], bool], reader: CopyReader
+    certificate: Certificate, hides: Callable[[bytes], bool] | None, reader: ListReader
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
     count, banned, pace = 0, list[BannedEntry](), Pace()
+    if hides is None:
+        return count, banned
     for number, row in enumerate(reader.rows(), 1):
         if row.member is not None and hides(row.member):
             count += 1

@@ -6,7 +6,6 @@ and not only the spaces of the board's present definition.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -17,11 +16,13 @@ from agent.boards.finals import Certificate, Final, certifiable
 from agent.crdt.space import NO_SHAPE, Space, encode_space
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
+from agent.finals.parts import outdated_agents
 from agent.finals.steps import waits
 from agent.replica.state import State
 from agent.service.dispatch import Request
 from agent.service.services import Services
-from agent.store.finals import Held, final_in, held_of, shapes_said
+from agent.store.final_list import Held
+from agent.store.finals import final_in, shapes_said
 from agent.store.snapshot import SqliteSnapshot
 
 LACKS = {
@@ -33,7 +34,7 @@ LACKS = {
     Lack.NOTHING: "",
 }
 
-
+TAG_SEPARATOR = "."  # in an ETag, after the hash
 GOES_ON = "use POST .../certify to exclude an unreachable agent"
 CLOSES = (
     "an agent closes a window after its grace period; in a ring of one or two agents, its clock"
@@ -46,7 +47,7 @@ class RequestedFinal:
     """The final of the window that a request names, as far as this agent knows it.
 
     space: of the window. placed: where the board has it now; None where it has it no more.
-    held: the complete copies here, by hash. empty: nothing is counted in the window here.
+    empty: nothing is counted in the window in this shard.
     """
 
     board: Board
@@ -55,8 +56,11 @@ class RequestedFinal:
     space: bytes
     placed: BoardWindow | None
     final: Final
-    held: Mapping[bytes, Held]
     empty: bool
+
+    def held(self, certificate: Certificate) -> Held:
+        """The list of one of its certificates."""
+        return Held(self.space, certificate.hash, certificate.members)
 
 
 class FinalName(NamedTuple):
@@ -68,18 +72,23 @@ class FinalName(NamedTuple):
 
 
 class FinalRequest(Request, kw_only=True):
-    """A window of a board, by default in its current generation."""
+    """A window of a board, by default in its current generation.
+
+    is_whole: makes a shard 0 of an older version reject the request, instead of serving its part.
+    """
 
     board: str
     window: str
     generation: int | None = None
+    is_whole: bool = True
 
 
 class VersionRequest(FinalRequest, kw_only=True):
     """One version of a window's final standings, by default the current one.
 
     expected: fail with `final_changed` unless the standings have one of these hashes.
-    cached: omit the rows if they have one of these. In both, `*` matches any hash.
+    cached: omit the response if it has one of these tags. In both, `*` matches any.
+    shard: shard 0 has all rows, and any other has none.
     """
 
     version: int | None = None
@@ -115,7 +124,7 @@ def prefix_of(board: str, generation: int) -> bytes:
 def name_of_final(services: Services, request: FinalRequest) -> FinalName:
     """Resolve the request's board and generation, or raise NotFound.
 
-    A window's name becomes its ID here, so that all shards read the same window.
+    A window's name becomes its ID here.
     """
     board, window = board_of(services, request.board), request.window
     generation = generation_of(board, request.generation)
@@ -144,16 +153,16 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     window = text if placed is None else placed.window.id
 
     def read(snapshot: SqliteSnapshot) -> RequestedFinal | None:
-        located = _find_space(snapshot, board.name, generation, window, placed)
+        located = space_of(snapshot, board.name, generation, window, placed)
         if located is None:
             return None
         space, final = located
-        held = {copy.hash: copy for copy in held_of(snapshot, space)}
         empty = space not in snapshot.spaces_of(space)
-        return RequestedFinal(board, generation, window, space, placed, final, held, empty)
+        return RequestedFinal(board, generation, window, space, placed, final, empty)
 
     requested = await services.readers.read(read)
     if requested is None:
+        check_converted(services, b"")
         raise refused or NotFound(
             "unknown_window",
             f"window: no final standings for {window[:80]!r} in generation {generation} of board"
@@ -163,7 +172,17 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     return requested
 
 
-def _find_space(
+def check_converted(services: Services, space: bytes) -> None:
+    """Raise `busy` while the certificates of an older version may be missing."""
+    if services.certifier.converter.is_converting(space):
+        raise Unavailable(
+            "busy",
+            "the final standings of an older version are being converted",
+            hint="retry in a second; every shard of the region must be running this version",
+        )
+
+
+def space_of(
     snapshot: SqliteSnapshot, board: str, generation: int, window: str, placed: BoardWindow | None
 ) -> tuple[bytes, Final] | None:
     """The window's space and its final, from the board or from certificates alone.
@@ -188,13 +207,13 @@ def _find_space(
     return present
 
 
-def certificate_of(
+async def certificate_of(
     services: Services, requested: RequestedFinal, version: int | None
 ) -> Certificate:
     """The certificate of the requested version, by default the one in force; or `not_certified`."""
     final = requested.final
     if not final.certificates:
-        raise not_certified(services, requested)
+        raise await not_certified(services, requested)
     certificate = final.certificate(version)
     if certificate is None:
         versions = ", ".join(map(str, sorted({number for number, _ in final.certificates})))
@@ -205,50 +224,28 @@ def certificate_of(
     return certificate
 
 
-def check_held(requested: RequestedFinal, certificate: Certificate) -> None:
-    """Refuse a certificate whose rows are on their way (`busy`), or too old to be fetched."""
-    if certificate.hash in requested.held:
-        return
-    if certificate != requested.final.in_force:
-        raise NotFound(
-            "not_certified",
-            f"version: this agent has no rows of version {certificate.version} of"
-            f" {requested.window}",
-            hint="query an agent that was in the ring when this version was certified",
-        )
-    raise Unavailable(
-        "busy",
-        f"{requested.window} is certified, but its rows are still being fetched from peers",
-        hint="retry in a second, or use another agent",
-    )
-
-
-def check_match(request: VersionRequest, tag: str, version: int) -> bool:
-    """Return whether the caller has these standings cached, or raise `final_changed`.
-
-    Args:
-        tag: their hash, in hexadecimal.
-    """
-    if request.expected is not None and request.expected.isdisjoint(("*", tag)):
-        raise Changed(
-            "final_changed",
-            f"If-Match does not match the final standings (hash {tag[:16]}..., version {version})",
-            hint="restart from the first row, or request the earlier `version`",
-        )
+def is_cached(request: VersionRequest, tag: str) -> bool:
+    """Whether the caller has the response with this tag."""
     return not request.cached.isdisjoint(("*", tag))
 
 
 async def find_version(
     services: Services, request: VersionRequest
-) -> tuple[str, tuple[RequestedFinal, Certificate] | None]:
-    """Return the hash of a version in this shard, and its copy unless the caller has it cached."""
+) -> tuple[RequestedFinal, Certificate]:
+    """Find the requested version, or raise NotFound or `final_changed`."""
     requested = await find_final(services, request)
-    certificate = certificate_of(services, requested, request.version)
-    tag = certificate.hash.hex()
-    if check_match(request, tag, certificate.version):
-        return tag, None
-    check_held(requested, certificate)
-    return tag, (requested, certificate)
+    certificate = await certificate_of(services, requested, request.version)
+    hash_ = certificate.hash.hex()
+    if request.expected is not None and all(
+        tag.partition(TAG_SEPARATOR)[0] not in ("*", hash_) for tag in request.expected
+    ):
+        raise Changed(
+            "final_changed",
+            f"If-Match does not match the final standings (hash {hash_[:16]}..., version"
+            f" {certificate.version})",
+            hint="restart from the first row, or request the earlier `version`",
+        )
+    return requested, certificate
 
 
 def window_stage(state: State, placed: BoardWindow | None, final: Final, now_ms: int) -> Stage:
@@ -262,8 +259,8 @@ def window_stage(state: State, placed: BoardWindow | None, final: Final, now_ms:
     return "closed" if closed or placed.closes_ms <= now_ms else "open"
 
 
-def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
-    """The error that explains why a window has no certificate in this shard."""
+async def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
+    """The error that explains why a window has no certificate. Raises `busy` if that is unknown."""
     state, placed = services.queue.state, requested.placed
     stage = window_stage(state, placed, requested.final, services.board_now_ms())
     assert placed is not None, "else there is a certificate"
@@ -280,15 +277,18 @@ def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
         return NotFound(
             "not_certified", f"{requested.window} is open and accepts entries until {closes}"
         )
-    seeds = services.peers.awaited_seeds()
+    check_converted(services, requested.space)
+    others = await services.certifier.parts_of(requested.space)
+    seeds = sorted({*services.peers.awaited_seeds()}.union(*(part.seeds for part in others)))
     if seeds and requested.final.override is None:
         return NotFound(
             "not_certified",
             f"{requested.window} is {stage}; waiting for seeds {', '.join(seeds)}",
             hint="restore connectivity, or remove obsolete URLs from ring.seeds and restart",
         )
-    waiting = waits(requested.space, requested.final, state)
-    if requested.empty and not requested.final.digests and requested.final.override is None:
+    waiting = waits(requested.space, requested.final, state, others)
+    is_empty = requested.empty and not any(part.has_entries for part in others)
+    if is_empty and not requested.final.digests and requested.final.override is None:
         older = requested.generation
         return NotFound(
             "not_certified",
@@ -297,6 +297,12 @@ def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
             hint=f"the board was reset; use `generation` to read generation {older - 1}"
             if older
             else "",
+        )
+    if outdated := ", ".join(outdated_agents(state, others)):
+        return NotFound(
+            "not_certified",
+            f"{requested.window} is {stage}; a sharded ring certifies nothing during an upgrade",
+            hint=f"upgrade or remove {outdated}",
         )
     names = ", ".join(waiting.agents)
     if not names:

@@ -1,13 +1,8 @@
-"""The action that looks up one member in a window's certified final standings.
-
-The member's shard finds its row through the index, and every other shard counts its own rows that
-outrank it. The certificates that make up the standings are cached. Each shard confirms in the same
-call that its part is still current, so a revision is never missed.
-"""
+"""The action that looks up one member in a window's certified final standings."""
 
 from __future__ import annotations
 
-import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -15,30 +10,33 @@ import msgspec
 from cachetools import LRUCache
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_order import SortKey
-from agent.boards.final_rewards import GroupPlace
+from agent.boards.catalog import Catalog
+from agent.boards.final_rewards import GroupPlace, Rewards
 from agent.boards.final_rows import FinalRow
-from agent.boards.score_format import INTEGERS
+from agent.boards.finals import Certificate
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
 from agent.finals.changes import Revision
+from agent.ranks.coalesce import Coalescer
 from agent.region.overload import Reads
-from agent.region.shard_client import ShardCall
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
-from agent.service.finals.copy_reads import read_point
 from agent.service.finals.groups import requested_group
-from agent.service.finals.lookup import FinalName, FinalRequest, name_of_final
-from agent.service.finals.merging import MergedFinal, merged_final
-from agent.service.finals.seeking import key_reader
-from agent.service.finals.shards import ask_shard
+from agent.service.finals.list_reads import read_list
+from agent.service.finals.lookup import (
+    FinalName,
+    FinalRequest,
+    RequestedFinal,
+    certificate_of,
+    find_named,
+    name_of_final,
+)
 from agent.service.services import Services
-from agent.store.final_copy import CopyReader
-from agent.store.final_keys import Cut, Merge
-from agent.store.finals import Held
+from agent.store.final_list import Held, ListReader
 
 FINALS_CACHED = 1_024
+LOOKUPS_MAX = 64  # that share one read of a list
 
 
 class FinalMemberAnswer(msgspec.Struct):
@@ -49,9 +47,7 @@ class FinalMemberAnswer(msgspec.Struct):
     band: null if none applies.
     groups: its certified rank in each of its groups, if the board had groupings.
     banned: present and true if the member is currently banned. The certified row does not change.
-    rank_uncertain: present and true if the position of an erased row in the same tie was lost.
-        The certified ranks and bands may then have been better.
-    conflict: as in a page of the standings.
+    rank_uncertain, conflict: as in a page of the standings.
     """
 
     board: str
@@ -85,158 +81,99 @@ class ShowFinalMember(FinalRequest, kw_only=True):
     profiles: bool = False
 
 
-class _Query(NamedTuple):
-    """What to count in one shard.
+class _Version(NamedTuple):
+    """A certified version. It is current until the catalog or any window's marks change."""
 
-    since: the revision at which its certificate was read; None if that has just happened.
-    copy: None if the shard is proven empty.
-    row, key: of the member; None in the shard that has to find it.
-    """
+    requested: RequestedFinal
+    certificate: Certificate
+    has_conflict: bool
+    catalog: Catalog
+    revision: Revision
 
-    space: bytes
-    since: Revision | None
-    copy: Held | None
-    member: bytes
-    merge: Merge
+
+class _Found(NamedTuple):
+    rewards: Rewards | None
     row: FinalRow | None
-    key: SortKey | None
+    places: dict[str, GroupPlace]
 
 
-class _Counts(NamedTuple):
-    """A shard's rows that outrank the member: overall, and by grouping with the group's size."""
-
-    row: FinalRow | None = None
-    key: SortKey | None = None
-    ahead: int = 0
-    groups: dict[str, tuple[int, int]] | None = None
-    is_guess: bool = False
+_Lookup = tuple[Services, _Version, bytes]
 
 
-@dataclass(slots=True)
-class _Cache:
-    finals: LRUCache[tuple[FinalName, int | None], MergedFinal] = field(
-        default_factory=lambda: LRUCache(FINALS_CACHED)
+async def _find_all(_: Held, lookups: Sequence[_Lookup]) -> list[_Found]:
+    def find(reader: ListReader, member: bytes) -> _Found:
+        rewards, row = reader.summary.header.rewards, reader.find(member)
+        return _Found(rewards, row, reader.places(row, rewards) if row and rewards else {})
+
+    services, version, _member = lookups[0]
+    return await read_list(
+        services, *version[:2], lambda reader: [find(reader, each[2]) for each in lookups]
     )
 
 
-SHARD_COUNTS: ShardCall[_Query, _Counts | None] = ShardCall("final_rank", _Query, _Counts | None)
+@dataclass(slots=True)
+class _State:
+    versions: LRUCache[tuple[FinalName, int | None], _Version] = field(
+        default_factory=lambda: LRUCache(FINALS_CACHED)
+    )
+    lookups: Coalescer[Held, _Lookup, _Found] = field(
+        default_factory=lambda: Coalescer(_find_all, LOOKUPS_MAX)
+    )
 
 
-@SHARD_COUNTS
-async def _count(services: Services, query: _Query) -> _Counts | None:
-    """Returns None if the window's certificates have changed."""
-    if query.since and services.certifier.changes.has_changed(query.space, query.since):
-        return None
-    if query.copy is None:
-        return _Counts()
-    keys = key_reader(services, query.copy, query.merge)
-
-    def read(reader: CopyReader) -> _Counts:
-        if query.row is not None and query.key is not None:
-            row, key, cut = query.row, query.key, keys(reader).cut(query.key)
-        elif (number := reader.find(query.member)) is not None:
-            row, key = reader.row(number), keys(reader).key(number)
-            cut = Cut(row.rank - 1, is_guess=False)
-        else:
-            return _Counts()
-        groups = {
-            group[0]: (reader.index.count_before(group, cut.rows), reader.index.size(group))
-            for group in (row.groups or {}).items()
-        }
-        return _Counts(row, key, cut.rows, groups, cut.is_guess)
-
-    return await read_point(services, query.copy, read)
+async def _version_of(services: Services, request: ShowFinalMember) -> _Version:
+    cache, key = (
+        services.process_state(_State).versions,
+        (name_of_final(services, request), request.version),
+    )
+    catalog, revision = services.queue.state.catalog, services.certifier.changes.revision
+    version = cache.get(key)
+    if version is None or version.catalog is not catalog or version.revision != revision:
+        requested = await find_named(services, key[0])
+        certificate = await certificate_of(services, requested, request.version)
+        version = _Version(requested, certificate, requested.final.conflict, catalog, revision)
+        cache[key] = version
+    return version
 
 
-async def _count_all(
-    services: Services, final: MergedFinal, member: str, *, is_cached: bool
-) -> list[_Counts] | None:
-    """The counts of all shards, the member's first; None if cached certificates are outdated."""
-    merge = final.merge
-
-    async def count(shard: int, own: _Counts, copy: Held | None) -> _Counts | None:
-        since = final.shards[shard].revision if is_cached else None
-        query = _Query(final.space, since, copy, member.encode(), merge, own.row, own.key)
-        return await ask_shard(services, shard, SHARD_COUNTS, query)
-
-    own_shard = services.shards.of(member)
-    own = await count(own_shard, _Counts(), final.copies[own_shard])
-    if own is None:
-        return None
-    others = [
-        count(shard, own, copy if own.row else None)
-        for shard, copy in enumerate(final.copies)
-        if shard != own_shard
-    ]
-    counts = [own, *(await asyncio.gather(*others) if others else ())]
-    return None if None in counts else [each for each in counts if each is not None]
-
-
-@action("read", load=Reads.RANKS)
+@action("read", load=Reads.RANKS, placement="policy")
 async def show_final_member(context: Context, request: ShowFinalMember) -> FinalMemberAnswer:
     """Get a member's certified rank, score and band."""
-    return await final_member_answer(context.services, request)
-
-
-async def final_member_answer(services: Services, request: ShowFinalMember) -> FinalMemberAnswer:
-    """Look up a member for a caller that may read the board."""
-    name_bytes(request.member)
-    name, cache = name_of_final(services, request), services.process_state(_Cache).finals
-    key, counts = (name, request.version), None
-    final = cache.get(key)
-    if final is not None and final.catalog is services.queue.state.catalog:
-        counts = await _count_all(services, final, request.member, is_cached=True)
-    if final is None or counts is None:
-        cache.pop(key, None)
-        final = await merged_final(services, name, request.version)
-        if final.is_settled:
-            cache[key] = final
-        counts = await _count_all(services, final, request.member, is_cached=False)
-        assert counts is not None, "only cached certificates are checked"
-    return _answer(services, request, final, counts)
-
-
-def _answer(
-    services: Services, request: ShowFinalMember, final: MergedFinal, counts: list[_Counts]
-) -> FinalMemberAnswer:
-    name, certificate, rewards = final.name, final.whole.certificate, final.rewards
-    grouping, value = requested_group(request.group, rewards, name.window)
-    row, total = counts[0].row, certificate.members
-    where = f"the final standings of {name.window} of board {name.board!r}"
+    services, member = context.services, name_bytes(request.member)
+    version = await _version_of(services, request)
+    requested, certificate = version[:2]
+    lookups, total = services.process_state(_State).lookups, certificate.members
+    rewards, row, places = await lookups.ask(
+        requested.held(certificate), (services, version, member)
+    )
+    grouping, value = requested_group(request.group, rewards, requested.window)
+    where = f"the final standings of {requested.window} of board {requested.board.name!r}"
     if row is None:
         error = NotRanked(f"member: {request.member[:80]!r} is not in {where}", total)
         error.hint = "it had no score in the window, was banned at certification, or was erased"
         raise error
-    rank = 1 + sum(each.ahead for each in counts)
     answer = FinalMemberAnswer(
-        board=name.board,
-        generation=name.generation,
-        window=name.window,
+        board=requested.board.name,
+        generation=requested.generation,
+        window=requested.window,
         version=certificate.version,
-        hash=certificate.hash,
-        conflict=final.has_conflict or any(shard.conflict for shard in final.shards),
+        hash=certificate.hash.hex(),
+        conflict=version.has_conflict,
         member=request.member,
-        rank=rank,
+        rank=row.rank,
         total=total,
-        score=(certificate.score_format or INTEGERS).show(row.score),
+        score=certificate.score_format.show(row.score),
         reached_at=time_text(row.reached_ms),
-        band=(rewards and rewards.band(rank, total)) or None,
-        rank_uncertain=any(each.is_guess for each in counts) or UNSET,
+        band=(rewards and rewards.band(row.rank, total)) or None,
+        groups=places if rewards is not None and rewards.groups else UNSET,
+        banned=services.queue.state.bans.hides(member, requested.board.name) or UNSET,
+        rank_uncertain=(row.part is not None and row.part.is_uncertain) or UNSET,
     )
-    if services.queue.state.bans.hides(request.member.encode(), name.board):
-        answer.banned = True
-    if rewards is None or not rewards.groups:
-        return answer
-    answer.groups, groups = {}, row.groups or {}
-    for group in groups.items():
-        parts = [each.groups[group[0]] for each in counts if each.groups]
-        ahead, size = map(sum, zip(*parts, strict=True))
-        answer.groups[group[0]] = rewards.place(group, 1 + ahead, size)
     if grouping is not None:
-        if grouping not in groups or value not in (None, groups[grouping]):
+        if grouping not in places or value not in (None, (row.groups or {})[grouping]):
             detail = f"member: {request.member[:80]!r} is not in group {request.group!r} of {where}"
             raise NotRanked(detail, 0)
-        place = answer.groups[grouping]
+        place = places[grouping]
         answer.group, answer.band = place.group, place.band or None
         answer.rank, answer.total = place.rank or 0, place.total or 0
     return answer

@@ -6,10 +6,8 @@ others still have to agree on the same standings.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from itertools import chain
-from typing import Annotated, cast
+from typing import Annotated
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -18,32 +16,23 @@ from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.finals import certifiable, override_body, rewards_in
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
-from agent.errors import Conflict, Indefinite, NotFound, OutOfRange, Refused, Unavailable
+from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
+from agent.finals.parts import Part, outdated_agents, stranded
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
-from agent.region.shard_client import ShardCall
 from agent.replica.final_marks import OverrideFinal
 from agent.service.answers import answer_from, time_text
 from agent.service.bans import BY_CHARACTERS_MAX, checked_reason
-from agent.service.dispatch import (
-    Context,
-    Coordinated,
-    Missing,
-    action,
-    parts_of,
-    run_in,
-    run_in_all,
-)
-from agent.service.finals.copy_reads import rewards_of
+from agent.service.dispatch import Context, action
+from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import (
     LACKS,
     FinalRequest,
     RequestedFinal,
+    check_converted,
     find_final,
-    name_of_final,
     window_stage,
 )
-from agent.service.finals.shards import finals_of_shards
 from agent.service.services import Services
 
 WITHOUT_MAX = 64
@@ -101,124 +90,41 @@ class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
     revise: bool = False
 
 
-def _merged(parts: Sequence[OverrideAnswer | Missing]) -> OverrideAnswer:
-    """The version that began in the shards whose finals wait, or are to be revised."""
-    answered = [part for part in parts if not isinstance(part, Missing)]
-    known = [part for part in answered if not part.refuses] or answered  # of a dry run
-    newest = max(known, key=lambda part: part.version)
-    agents: dict[str, FinalAgent] = {}
-    for agent in chain(*(part.agents for part in known)):
-        mine = agents.setdefault(agent.agent, agent)
-        mine.waited_for = mine.waited_for or agent.waited_for
-    differ = {tuple(part.without): part for part in known}  # an agent may serve some shards alone
-    newest.waits_for = sorted({*chain(*(part.waits_for for part in known))})
-    newest.without = sorted({*chain(*differ)})
-    newest.agents = [agents[name] for name in sorted(agents)]
-    newest.says = list(dict.fromkeys(chain(*(part.says for part in differ.values()))))
-    return newest
-
-
-class _Plan(msgspec.Struct):
-    """What the receiving shard has decided for all shards.
-
-    versions: as in an override's cell. is_checked: whether this shard has accepted a dry run.
-    """
-
-    version: int
-    versions: tuple[int, ...] = ()
-    is_checked: bool = False
-
-
 class CertifyWindow(FinalRequest):
-    """An override. Only the coordinating shard sets `plan`."""
+    """An override, or its preview."""
 
     options: OverrideRequest = msgspec.field(default_factory=OverrideRequest)
     dry_run: bool = False
-    plan: _Plan | None = None
 
 
-async def _certify_shards(context: Context, request: CertifyWindow) -> OverrideAnswer:
-    """Start one version in every shard that accepts it, including those not proven empty."""
-    (shards,) = await finals_of_shards(context.services, [name_of_final(context.services, request)])
-    candidates = [shard for shard, part in enumerate(shards) if not part.is_empty]
-    if not any(part.has_entries for part in shards):
-        await find_final(context.services, request)  # raises if the window is unknown
-        raise _conflict(f"{request.window} has no entries on this agent")
-    plan = _Plan(max(part.version for part in shards) + 1)
-    preview = msgspec.structs.replace(request, dry_run=True, plan=plan)
-    try:
-        previews: list[OverrideAnswer] = await asyncio.gather(
-            *(run_in(context, shard, certify_window, preview) for shard in candidates)
-        )
-    except Indefinite as error:
-        raise Unavailable("busy", str(error), hint="nothing was changed; retry shortly") from None
-    # A shard that is still open would miss the override and wait for the excluded agents.
-    too_early = [
-        each
-        for shard, each in zip(candidates, previews, strict=True)
-        if each.refuses and not shards[shard].is_closed
-    ]
-    if request.dry_run:
-        return _merged(too_early or previews)
-    if too_early:
-        raise _conflict(str(too_early[0].refuses))
-    accepting = [
-        shard for shard, each in zip(candidates, previews, strict=True) if not each.refuses
-    ]
-    plan.is_checked = bool(accepting)
-    if all(part.is_upgraded for part in shards):
-        plan.versions = tuple(
-            plan.version if shard in accepting else part.version
-            for shard, part in enumerate(shards)
-        )
-    # If no shard accepts, the request is repeated to obtain its error.
-    targets = accepting or sorted(candidates, key=lambda shard: not shards[shard].has_entries)
-    planned = msgspec.structs.replace(request, plan=plan)
-    outcomes: dict[int, OverrideAnswer | BaseException]
-    outcomes = await run_in_all(context, targets, certify_window, planned)
-    if all(isinstance(outcome, Refused) for outcome in outcomes.values()):
-        raise cast("Refused", outcomes[targets[0]])
-    return _merged(parts_of(outcomes, writes=True, missing={}))
-
-
-SHARD_AGENTS: ShardCall[None, list[str]] = ShardCall("agents", None, list[str])
-
-
-@SHARD_AGENTS
-async def _names(services: Services, _: None) -> list[str]:
-    """The names of the agents that serve this shard, and of their regions."""
-    agents = services.queue.state.ring.active()
-    return [*(agent.name for agent in agents), *(agent.region for agent in agents)]
-
-
-@action("admin", writes=True, placement=Coordinated(_certify_shards))
+@action("admin", writes=True, placement="policy")
 async def certify_window(context: Context, request: CertifyWindow) -> OverrideAnswer:
     """Start a new version of the final standings, optionally excluding unreachable agents."""
     services, options, dry_run = context.services, request.options, request.dry_run
     requested = await find_final(services, request)
+    check_converted(services, requested.space)
+    others = await services.certifier.parts_of(requested.space)
     state, final = services.queue.state, requested.final
-    members = {agent.name: agent.region for agent in state.ring.active()}
-    newest = max((version for version, _ in final.certificates), default=0)
-    plan = request.plan or _Plan(max(final.version, newest) + 1)
+    regions = {name: region for part in others for name, region in part.regions.items()}
+    regions |= {agent.name: agent.region for agent in state.ring.active()}
+    without = _named(regions, options.without)
     override = OverrideFinal(
         requested.space,
-        plan.version,
-        await _named(services, options.without),
+        1 + max([final.version, *(version for version, _ in final.certificates)]),
+        tuple(sorted(without | stranded(state.ring, others, without))),
         checked_reason(options.reason),
         context.caller.name[:BY_CHARACTERS_MAX],
-        plan.versions,
+        final.known,
     )
-    count = services.shards.count
-    longest = (plan.version,) * count if count > 1 else ()
-    override_body(override.without, override.reason, override.by, longest)  # also in a dry run
-    answer = _answer(services, requested, override, members, dry_run=dry_run)
+    override_body(override.without, override.reason, override.by, override.known)  # its size
+    answer = _answer(services, requested, others, override, regions, dry_run=dry_run)
     if await _changes_rewards(services, requested):
         answer.says.append(
-            f"the board's bands or groupings have changed; version {plan.version} uses the new ones"
+            f"the board's bands or groupings have changed; version {override.version} uses the new"
+            " ones"
         )
     try:
-        if not plan.is_checked:
-            _check(services, requested, override.without, members, options)
+        _check(services, requested, others, override.without, regions, options)
     except Refused as refused:
         if not dry_run:
             raise
@@ -234,38 +140,31 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
 async def _changes_rewards(services: Services, requested: RequestedFinal) -> bool:
     """Whether a new version would have other rewards than the current one."""
     certificate, placed = requested.final.in_force, requested.placed
-    if certificate is None or placed is None or certificate.hash not in requested.held:
+    if certificate is None or placed is None:
         return False
     try:
-        certified = await rewards_of(services, requested.held[certificate.hash])
-    except Unavailable:  # its rows are corrupt, which a revision repairs
+        header = await read_list(services, requested, certificate, lambda its: its.summary.header)
+    except Unavailable:  # its rows are lost, which a revision repairs
         return False
-    return certified != rewards_in(placed.definition)
+    return header.rewards != rewards_in(placed.definition)
 
 
-async def _named(services: Services, without: list[str]) -> tuple[str, ...]:
-    """The agents of this shard with these names, or in these regions.
-
-    Raises:
-        NotFound: `unknown_agent`, where no shard has one of them.
-    """
-    known = {*await _names(services, None)}
-    if not known.issuperset(without):
-        known.update(*await SHARD_AGENTS.ask_others(services.shards, None))
+def _named(regions: Mapping[str, str], without: list[str]) -> set[str]:
+    """The agents with these names, or in these regions; or raise `unknown_agent`."""
     for name in without:
-        if name not in known:
+        if name not in regions and name not in regions.values():
             raise NotFound(
                 "unknown_agent",
                 f"without: {name[:80]!r} is not a known agent or region",
                 hint="'tallyring ring status' lists the agents; removed agents need no exclusion",
             )
-    agents = services.queue.state.ring.active()
-    return tuple(agent.name for agent in agents if {agent.name, agent.region} & {*without})
+    return {name for name, region in regions.items() if name in without or region in without}
 
 
 def _check(
     services: Services,
     requested: RequestedFinal,
+    others: Sequence[Part],
     without: tuple[str, ...],
     members: Collection[str],
     options: OverrideRequest,
@@ -283,8 +182,14 @@ def _check(
         )
     if state.marks.collects(requested.space):
         raise _conflict(f"the entries of {requested.window} have expired")
-    if requested.empty and services.shards.count == 1:
+    if requested.empty and not any(part.has_entries for part in others):
         raise _conflict(f"{requested.window} has no entries on this agent")
+    if outdated := ", ".join(outdated_agents(state, others)):
+        raise Conflict(
+            "feature_unsupported",
+            "a sharded ring certifies nothing during an upgrade",
+            hint=f"upgrade or remove {outdated}",
+        )
     if state.agent in without:
         raise OutOfRange(
             "not_excludable",
@@ -297,9 +202,7 @@ def _check(
             f"{requested.window} is certified as version {in_force.version}",
             "set `revise` to start a new version that includes late entries",
         )
-    lacking = waits(requested.space, final, state)
-    if options.without and not without:  # they serve other shards
-        raise _not_awaited(requested, options.without, lacking)
+    lacking = waits(requested.space, final, state, others)
     if certified:
         return
     override = final.override
@@ -333,6 +236,7 @@ def _conflict(detail: str, hint: str = "") -> Conflict:
 def _answer(
     services: Services,
     requested: RequestedFinal,
+    others: Sequence[Part],
     override: OverrideFinal,
     members: Mapping[str, str],
     *,
@@ -341,7 +245,9 @@ def _answer(
     state = services.queue.state
     left = [name for name in sorted(members) if name not in override.without]
     # Each agent writes its marks again for the new version, once all have closed the window.
-    waits_for = [name for name in left if not is_closed(requested.space, name, state)] or left
+    unclosed = {name for name in state.ring.names() if not is_closed(requested.space, name, state)}
+    unclosed.update(*(part.unsettled for part in others))
+    waits_for = [name for name in left if name in unclosed] or left
     contacts = {peer.name: peer for peer in services.peers.status()}
     agents = [
         _agent(services, requested, override.without, waits_for, name, region, contacts.get(name))

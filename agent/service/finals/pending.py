@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import msgspec
 
-from agent.boards.finals import certified_series
+from agent.boards.finals import Final
 from agent.finals.deadline import deadline_ms
+from agent.finals.shard_calls import PartQuery
 from agent.finals.steps import closed_windows, waits
-from agent.region.shard_windows import windows_elsewhere
 from agent.service.answers import time_text
-from agent.service.dispatch import Context, Merged, Request, action
+from agent.service.dispatch import Context, Request, action
 from agent.store.finals import final_in
 from agent.store.snapshot import SqliteSnapshot
 
@@ -35,36 +33,25 @@ class PendingWindowsAnswer(msgspec.Struct):
     windows: list[PendingWindowAnswer]
 
 
-def _merge(
-    _context: Context, _request: Request, answers: Sequence[PendingWindowsAnswer]
-) -> PendingWindowsAnswer:
-    merged: dict[tuple[str, str], PendingWindowAnswer] = {}
-    for answer in answers:
-        for part in answer.windows:
-            window = merged.setdefault((part.board, part.window), part)
-            window.waits_for = sorted({*window.waits_for, *part.waits_for})
-    return PendingWindowsAnswer([merged[key] for key in sorted(merged)])
-
-
-@action("admin", placement=Merged(_merge))
+@action("admin", placement="policy")
 async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAnswer:
     """List the closed windows of all boards that are waiting for certification."""
-    services = context.services
-    series = certified_series(services.queue.state.catalog)
-    elsewhere = await windows_elsewhere(services.shards, services.queue, series)
-    state = services.queue.state
+    services, certifier = context.services, context.services.certifier
+    await certifier.survey_shards()
+    state, elsewhere = services.queue.state, certifier.others.windows()
 
-    def read(snapshot: SqliteSnapshot) -> list[PendingWindowAnswer]:
-        windows = []
-        for space in closed_windows({*snapshot.spaces(), *elsewhere}, state):
-            final, placed = final_in(snapshot, space), state.catalog.placed(space)
-            if placed is None or final.certified_by(()):
-                continue
+    def read(snapshot: SqliteSnapshot) -> dict[bytes, Final]:
+        spaces = closed_windows(elsewhere.union(snapshot.spaces()), state)
+        finals = {space: final_in(snapshot, space) for space in spaces}
+        return {space: final for space, final in finals.items() if not final.certified_by(())}
+
+    finals, windows = await services.readers.read(read), []
+    parts = await certifier.others.parts([*map(PartQuery, finals)])
+    for (space, final), others in zip(finals.items(), parts, strict=True):
+        if (placed := state.catalog.placed(space)) is not None:
             deadline = None if final.version else time_text(deadline_ms(space, state))
-            waits_for = list(waits(space, final, state).agents)
+            waits_for = [*waits(space, final, state, others).agents]
             windows.append(
                 PendingWindowAnswer(placed.board.name, placed.window.id, waits_for, deadline)
             )
-        return sorted(windows, key=lambda each: (each.board, each.window))
-
-    return PendingWindowsAnswer(await services.readers.read(read))
+    return PendingWindowsAnswer(sorted(windows, key=lambda each: (each.board, each.window)))

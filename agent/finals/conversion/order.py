@@ -1,8 +1,7 @@
-"""The order in which the certified rows of several shards are merged.
+"""The order in which older versions served the certified rows of several shards.
 
 Names break the remaining ties. A row whose name was removed is ordered by its recorded position
-instead: how many rows of each shard precede it (agent/boards/tie_positions.py). Both give the same
-order, so it does not matter which shards have already removed a name.
+instead: how many rows of each shard precede it. Both give the same order.
 
 Without either, the order is a guess: the row directly follows the tied row before it in its shard,
 or else leads the tie. `Doubts` finds the ranks that depend on a guess.
@@ -11,19 +10,16 @@ or else leads the tie. `Doubts` finds the ranks that depend on a guess.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import replace
 from functools import reduce
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from agent.boards.final_rewards import Group
-
-if TYPE_CHECKING:  # it loads all scoring rules, which `tallyring final verify` does not need
-    from agent.boards.score_encoding import ScoreEncoding
+from agent.boards.final_rows import FinalRow
+from agent.boards.score_encoding import ScoreEncoding
 
 
 class SortKey(NamedTuple):
-    """What orders one row. It can contain an erased name, so it must never reach a client.
+    """One row, and what orders it.
 
     number: of the row in its shard, from 0.
     numbers: by shard count, its number now and before each split.
@@ -33,6 +29,7 @@ class SortKey(NamedTuple):
 
     score: int
     tie: int
+    row: FinalRow
     name: bytes
     shard: int
     number: int
@@ -59,11 +56,6 @@ class RowOrder(NamedTuple):
     def leading_name(self) -> bytes:
         """A name that precedes all real ones. UTF-8 never contains 0xFF."""
         return b"" if self.encoding.low else b"\xff"
-
-    def strict(self) -> RowOrder:
-        """The same order, in which no rows share a rank."""
-        is_shared = self.encoding.ties == "shared"
-        return RowOrder(replace(self.encoding, ties="member")) if is_shared else self
 
     def precedes(self, key: SortKey, other: SortKey) -> bool:
         """Whether a row is listed before another."""
@@ -107,12 +99,6 @@ class RowOrder(NamedTuple):
             yield key
             heads.update((each.shard, each) for each in islice(remaining[key.shard], 1))
 
-    def outranks(self, key: SortKey, other: SortKey) -> bool:
-        """Whether a row has a better rank than another. Rows that share a rank do not."""
-        if self.encoding.ties == "shared" and key.score == other.score:
-            return False
-        return self.precedes(key, other)
-
     def may_follow(self, previous: SortKey, key: SortKey) -> bool:
         """Whether a row that is listed before another may really have a worse rank."""
         if previous.shard == key.shard or self.encoding.ties == "shared":
@@ -120,26 +106,17 @@ class RowOrder(NamedTuple):
         is_usable = not previous.ahead or len(previous.ahead) in key.numbers
         return (previous.is_guess or not is_usable) and previous.is_tied_with(key)
 
-    def rank(self, before: tuple[int, int] | None, score: int, number: int) -> int:
-        """The rank of row `number`, counted from 0, behind one with this (score, rank)."""
-        tied = self.encoding.ties == "shared" and before is not None and before[0] == score
-        return before[1] if before is not None and tied else number + 1
-
 
 def _reliability(key: SortKey) -> tuple[bool, bool, int]:
     return bool(key.ahead), not key.is_guess, key.shard
 
 
 class Doubts:
-    """Finds the uncertain ranks among consecutive merged rows.
+    """Finds the uncertain ranks among the merged rows."""
 
-    Args:
-        previous: the last row of each shard before the first one that is added.
-    """
-
-    def __init__(self, order: RowOrder, previous: Iterable[SortKey] = ()) -> None:
+    def __init__(self, order: RowOrder) -> None:
         self._order = order
-        self._previous = {key.shard: key for key in previous}
+        self._previous: dict[int, SortKey] = {}
 
     def add(self, key: SortKey) -> bool:
         """Add the next row; returns whether its real rank may be better."""
@@ -148,28 +125,3 @@ class Doubts:
         if not key.is_named:
             self._previous[key.shard] = key
         return is_uncertain
-
-
-class GroupRanks:
-    """Derives ranks within groups from the rows of a whole list, in order."""
-
-    def __init__(self) -> None:
-        self._groups: dict[Group, tuple[int, int, int]] = {}
-
-    def resume(self, group: Group, rows: int, rank: int, outranking: int) -> None:
-        """Start after the first `rows` of a group, of which `outranking` are better than `rank`."""
-        self._groups[group] = rows, rank, outranking + 1
-
-    def add(self, group: Group, rank: int) -> int:
-        """Count the next row of a group, given its overall rank; returns its rank in the group.
-
-        Rows that share an overall rank also share one in their group.
-        """
-        size, last_rank, group_rank = self._groups.get(group, (0, 0, 0))
-        group_rank = group_rank if rank == last_rank else size + 1
-        self._groups[group] = size + 1, rank, group_rank
-        return group_rank
-
-    def sizes(self) -> dict[Group, int]:
-        """The number of rows of each group so far."""
-        return {group: size for group, (size, _, _) in self._groups.items()}

@@ -1,0 +1,144 @@
+"""Compares this shard's live standings with the current lists, where they may have changed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
+from typing import Any, NamedTuple
+
+from agent.background_loop import BackgroundLoop
+from agent.boards.catalog import BoardWindow
+from agent.errors import Unavailable
+from agent.finals.shard_calls import LateCount
+from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
+from agent.region.shard_client import Shards
+from agent.replica.final_marks import MarkUnchanged, changed_since
+from agent.replica.state import State
+from agent.shards import shard_of
+from agent.store.commit_queue import CommitQueue
+from agent.store.committer import Commit
+from agent.store.final_list import Held, chunk_count, rows_in
+from agent.store.finals import possibly_late
+from agent.store.job import Job
+from agent.store.readers import Readers
+from agent.store.snapshot import SqliteSnapshot
+
+EVERY_S = 1.0  # at most
+
+
+class _Compared(NamedTuple):
+    """A comparison, and the moderation that it depends on: `hidden_sum` and the erasures."""
+
+    held: Held
+    moderation: tuple[int, int]
+    late: LateList
+
+
+class LateChanges:
+    """Keeps, for each current list, the members of this shard that differ from it.
+
+    Args:
+        chunk_of: returns a chunk of a list from shard 0, or raises `busy`.
+    """
+
+    def __init__(
+        self,
+        queue: CommitQueue,
+        scans: Readers,
+        shards: Shards,
+        chunk_of: Callable[[Held, int], Coroutine[Any, Any, bytes]],
+    ) -> None:
+        self._queue, self._scans, self._shards, self._chunk_of = queue, scans, shards, chunk_of
+        self._lists: set[Held] = set()
+        self._compared: dict[bytes, _Compared] = {}
+        self._seen = _watched(queue.state)
+        self._flushed_bans: object = None
+        self._due_s = 0.0
+        self.loop = BackgroundLoop("comparing_finals", self._turn, retry_s=EVERY_S)
+        self.scans = 0
+
+    def committed(self, commit: Commit) -> None:
+        """Schedule a comparison if the commit may need one. Call after each commit."""
+        watched = _watched(commit.state)
+        is_moderated = any(now is not seen for now, seen in zip(watched, self._seen, strict=True))
+        self._seen = watched
+        if commit.mended:
+            self._compared.clear()
+        if self._lists and (is_moderated or commit.mended or any(o.late for o in commit.outcomes)):
+            self.loop.wake()
+
+    def expect(self, lists: Iterable[Held]) -> None:
+        """Set the current lists of the windows that have not expired."""
+        if (current := {*lists}) != self._lists:
+            self._lists = current
+            self._compared = {s: each for s, each in self._compared.items() if each.held in current}
+            self.loop.wake()
+
+    def of(self, held: Held) -> LateList:
+        """The differences from a list, as of the last comparison."""
+        compared = self._compared.get(held.space)
+        return compared.late if compared is not None and compared.held == held else NOTHING_LATE
+
+    def counts(self) -> dict[bytes, LateCount]:
+        """A summary of each window with differences."""
+        agents = self._queue.state.ring.active()
+        return {
+            space: LateCount(
+                held.hash,
+                late.members,
+                [agent.name for agent in agents if not late.writers.isdisjoint(agent.incs)],
+            )
+            for space, (held, _, late) in self._compared.items()
+            if late.members
+        }
+
+    async def _turn(self) -> float | None:
+        if not self._lists:
+            return None
+        if (wait_s := self._due_s - time.monotonic()) > 0:
+            return wait_s
+        self._due_s = time.monotonic() + EVERY_S
+        state, retry_s = self._queue.state, None
+        if state.bans is not self._flushed_bans:
+            await self._scans.flush()
+            self._flushed_bans = state.bans
+        for held in await self._scans.read(partial(possibly_late, lists=sorted(self._lists))):
+            try:
+                await self._compare(held)
+            except Unavailable:  # shard 0 is unreachable, or is repairing the list
+                retry_s = EVERY_S
+        return retry_s
+
+    async def _compare(self, held: Held) -> None:
+        state = self._queue.state
+        placed, known = state.catalog.placed(held.space), self._compared.get(held.space)
+        if placed is None or state.marks.collects(held.space):
+            return
+        moderation = state.bans.hidden_sum(placed.board.name), len(state.erased)
+        is_known = known is not None and known[:2] == (held, moderation)
+        if known is not None and is_known and not changed_since(state, held.space, known.late.lsn):
+            return
+        with Job() as job:
+            late = await self._scans.read(partial(self._differences, held, placed, state, job))
+        self.scans += 1
+        if held in self._lists and not self._queue.state.marks.collects(held.space):
+            self._compared[held.space] = _Compared(held, moderation, late)
+            if not late.members:
+                await self._queue.submit(MarkUnchanged(*held, late.lsn, state.bans))
+
+    def _differences(
+        self, held: Held, placed: BoardWindow, state: State, job: Job, snapshot: SqliteSnapshot
+    ) -> LateList:
+        numbers, own, count = range(chunk_count(held.members)), self._shards.own, self._shards.count
+        header, rows = rows_in(job.wait(partial(self._chunk_of, held, each)) for each in numbers)
+        mine = (
+            row for row in rows if row.member is not None and shard_of(row.member, count) == own
+        )
+        writers_of = partial(entry_writers, snapshot, held.space)
+        groupings = () if header.rewards is None else header.rewards.groups
+        return differences(snapshot, placed, state, mine, job.rest, writers_of, groupings)
+
+
+def _watched(state: State) -> tuple[object, ...]:
+    return state.bans, state.erased, state.catalog

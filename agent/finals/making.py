@@ -1,0 +1,96 @@
+"""Makes a window's list in shard 0, by merging the sorted members of every shard."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import count
+
+from agent.boards.final_rows import Ranked
+from agent.errors import TallyringError
+from agent.finals.own_part import OwnPart
+from agent.finals.parts import basis_of
+from agent.finals.shard_calls import (
+    PAGE_ROWS,
+    SHARD_PAGE,
+    SHARD_RELEASE,
+    SHARD_SORT,
+    Release,
+    Sorted,
+    Sorting,
+)
+from agent.finals.standings import merged_list
+from agent.finals.steps import Copied, CopyStandings
+from agent.region.shard_client import Shards
+from agent.store.commit_queue import CommitQueue
+from agent.store.final_list import Held
+from agent.store.job import Job, run_job
+from agent.store.list_folder import ListFolder
+
+
+class ListMaker:
+    """Makes one list at a time. It holds a page per shard in memory, whatever their size."""
+
+    def __init__(self, queue: CommitQueue, lists: ListFolder, shards: Shards, own: OwnPart) -> None:
+        self._queue, self._lists, self._shards, self._own = queue, lists, shards, own
+
+    async def make(self, copy: CopyStandings) -> Copied | None:
+        """Store the list; None if the standings no longer have the digest.
+
+        Raises:
+            Unavailable: a shard did not respond.
+            StoreError: the list cannot be written.
+        """
+        placed, shards, made = copy.window, range(self._shards.count), None
+        sorting = Sorting(copy.state.agent, secrets.randbits(63), placed.space, copy.final.version)
+        try:
+            sorts = await self._sort_all(sorting)
+            is_same = all(each.basis == basis_of(placed) for each in sorts)
+            if is_same and copy.fits(sum(int.from_bytes(each.total) for each in sorts)):
+                made = await run_job(partial(self._write, copy, sorting))
+        except TallyringError:
+            await self._release_all(shards, Release(sorting, None, ""))
+            raise
+        hidden_sum = hex(copy.state.bans.hidden_sum(placed.board.name))
+        await self._release_all(shards, Release(sorting, made, hidden_sum))
+        return None if made is None else Copied(made.hash, sorts[0].lsn)
+
+    async def _sort_all(self, sorting: Sorting) -> list[Sorted]:
+        while True:
+            others = (
+                SHARD_SORT.ask(self._shards, each, sorting, waits=True)
+                for each in self._shards.others
+            )
+            results = await asyncio.gather(self._own.sort(sorting), *others)
+            if None not in results:
+                return [each for each in results if each is not None]
+
+    def _write(self, copy: CopyStandings, sorting: Sorting, job: Job) -> Held:
+        shards = [self._members(shard, sorting, job) for shard in range(self._shards.count)]
+        header, rows = merged_list(copy, shards)
+        return self._lists.add(
+            sorting.space, header, rows, lambda: self._queue.state.erased, job.rest
+        )
+
+    def _members(self, shard: int, sorting: Sorting, job: Job) -> Iterator[Ranked]:
+        for number in count():
+            if shard:
+                page = job.wait(partial(SHARD_PAGE.ask, self._shards, shard, (sorting, number)))
+            else:
+                page = job.wait(partial(self._own.page, sorting, number))
+            yield from page
+            if len(page) < PAGE_ROWS:
+                return
+
+    async def _release_all(self, shards: range, release: Release) -> None:
+        async def release_in(shard: int) -> None:
+            with suppress(TallyringError):  # the shard then compares its members with the list
+                if shard:
+                    await SHARD_RELEASE.ask(self._shards, shard, release)
+                else:
+                    await self._own.release(release)
+
+        await asyncio.gather(*map(release_in, shards))

@@ -1,0 +1,96 @@
+"""The calls by which shard 0 certifies the standings of all shards, and their messages."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from agent.boards.final_rows import Ranked
+from agent.finals.parts import Part
+from agent.finals.standings import Late
+from agent.region.shard_client import ShardCall
+from agent.store.final_list import Held
+
+PAGE_ROWS = 2_000
+
+
+class Survey(NamedTuple):
+    """What shard 0 tells the others at every interval.
+
+    collected: by series, the newest window that has expired in shard 0.
+    pending: the windows that it is certifying.
+    lists: the current ones, of windows that have not expired.
+    """
+
+    collected: dict[bytes, str]
+    pending: list[bytes]
+    lists: list[Held]
+
+
+class LateCount(NamedTuple):
+    """How many members of a shard differ from a list, and which agents wrote their entries."""
+
+    hash: bytes
+    members: int
+    writers: list[str]
+
+
+class Report(NamedTuple):
+    """A shard's response to a survey.
+
+    windows: those with cells.
+    acknowledged: by series, the newest window for which it has the entries of all agents.
+    collected: by series, the newest window that has expired.
+    late: by window, if any member differs.
+    """
+
+    windows: list[bytes]
+    acknowledged: dict[bytes, str]
+    collected: dict[bytes, str]
+    late: dict[bytes, LateCount]
+
+
+class PartQuery(NamedTuple):
+    """A version of a window. `cutoff_s` is that of agent/retention/cutoff.py, if it has one."""
+
+    space: bytes
+    version: int = 0
+    needs_total: bool = False
+    cutoff_s: int | None = None
+
+
+class Sorting(NamedTuple):
+    """One sort of a window's members in each shard. An agent has one at a time."""
+
+    agent: str
+    id: int
+    space: bytes
+    version: int
+
+
+class Sorted(NamedTuple):
+    """A finished sort: the sum and `basis` of its members, and the lsn of their snapshot."""
+
+    total: bytes
+    basis: bytes
+    lsn: int
+
+
+class Release(NamedTuple):
+    """The end of a sort: the list made of it, if any, and its `hidden_sum` in hexadecimal."""
+
+    sorting: Sorting
+    made: Held | None
+    hidden_sum: str
+
+
+SHARD_SURVEY: ShardCall[Survey, Report] = ShardCall("final_survey", Survey, Report)
+SHARD_PARTS: ShardCall[list[PartQuery], list[Part]]
+SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[Part])
+SHARD_SORT: ShardCall[Sorting, Sorted | None] = ShardCall("final_sort", Sorting, Sorted | None)
+SHARD_PAGE: ShardCall[tuple[Sorting, int], list[Ranked]]
+SHARD_PAGE = ShardCall("final_page", tuple[Sorting, int], list[Ranked])
+SHARD_RELEASE: ShardCall[Release, None] = ShardCall("final_release", Release, None)
+SHARD_CHUNK: ShardCall[tuple[Held, int], bytes]
+SHARD_CHUNK = ShardCall("final_chunk", tuple[Held, int], bytes)
+SHARD_LATE: ShardCall[Held, tuple[int, list[Late]]]
+SHARD_LATE = ShardCall("final_late", Held, tuple[int, list[Late]])

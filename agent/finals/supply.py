@@ -1,0 +1,147 @@
+"""Obtains the lists that this agent lacks, or whose files are corrupt.
+
+A list is written again from its chunks and checked against its hash, wherever they come from: the
+intact parts of its own file, the tables of an older version, or a peer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from enum import IntEnum
+from functools import partial
+
+import structlog
+
+from agent.background_loop import BackgroundLoop, is_set_within
+from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.windows.retention_marks import window_fields
+from agent.errors import Unavailable
+from agent.finals.peer_calls import ChunkMissing, FinalCalls
+from agent.store.commit_queue import CommitQueue
+from agent.store.final_list import Held, chunk_count, rows_in
+from agent.store.job import Job, run_job
+from agent.store.list_folder import ListFolder
+
+logger = structlog.get_logger()
+
+MISSING_S = 300.0  # a current list that no agent has provided for so long is a problem
+EARLIER_RETRY_S = 60.0
+REST_TIMES = 4  # the pause after a failed attempt, as a multiple of its duration
+
+Content = tuple[ListHeader, Iterable[FinalRow]]
+
+
+class Need(IntEnum):
+    """Why a list is wanted, in ascending priority."""
+
+    EARLIER = 0  # a revision has replaced it
+    CURRENT = 1
+    URGENT = 2  # a client or a vote is waiting
+
+
+@dataclass(slots=True)
+class _Wanted:
+    need: Need
+    failed_s: float | None = None  # of the first attempt
+    due_s: float = 0.0
+    attempted: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Supply:
+    """Obtains one list at a time, in the background.
+
+    Attributes:
+        converted: returns a list from per-shard standings; None if it is not one of those.
+        on_stored: called with each list that has been stored.
+    """
+
+    def __init__(
+        self, queue: CommitQueue, lists: ListFolder, calls: FinalCalls, retry_s: float
+    ) -> None:
+        self._queue, self._lists, self._calls, self._retry_s = queue, lists, calls, retry_s
+        self._wanted: dict[Held, _Wanted] = {}
+        self._are_covered = False
+        self.converted: Callable[[Held, Job], Content | None] = lambda _held, _job: None
+        self.on_stored: Callable[[Held], None] = lambda _held: None
+        self.loop = BackgroundLoop("fetching_finals", self._turn, retry_s=retry_s)
+
+    def request(self, held: Held, need: Need) -> None:
+        """Have a list obtained, or replaced if it is corrupt."""
+        if held not in self._wanted:
+            self.loop.wake()
+        wanted = self._wanted.setdefault(held, _Wanted(need))
+        wanted.need = max(wanted.need, need)
+
+    async def wait_for(self, held: Held, timeout_s: float) -> None:
+        """Request a list, and wait for the end of the first attempt."""
+        self.request(held, Need.URGENT)
+        await is_set_within(self._wanted[held].attempted, timeout_s)
+
+    def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
+        """Withdraw the requests for a window's other lists."""
+        for held in [each for each in self._wanted if each.space == space]:
+            if held.hash not in hashes:
+                self._wanted.pop(held).attempted.set()
+
+    def has_failed(self, held: Held) -> bool:
+        """Whether a list is still missing after an attempt."""
+        return held in self._wanted and self._wanted[held].failed_s is not None
+
+    def is_overdue(self, held: Held) -> bool:
+        """Whether no agent has provided a list for too long."""
+        failed_s = self._wanted[held].failed_s if held in self._wanted else None
+        return failed_s is not None and time.monotonic() - failed_s >= MISSING_S
+
+    async def _turn(self) -> float | None:
+        began_s = time.monotonic()
+        due = [held for held, wanted in self._wanted.items() if wanted.due_s <= began_s]
+        if not due:
+            if not self._are_covered:
+                await run_job(lambda job: self._lists.cover_all(job.rest))
+                self._are_covered = True
+            return min((each.due_s - began_s for each in self._wanted.values()), default=None)
+        held = max(due, key=lambda each: (self._wanted[each].need, -each.members))
+        wanted = self._wanted[held]
+        try:
+            is_stored = await self.obtain(held)
+        finally:
+            wanted.attempted.set()
+        if is_stored:
+            self._wanted.pop(held, None)
+        else:
+            now_s = time.monotonic()
+            retry_s = EARLIER_RETRY_S if wanted.need == Need.EARLIER else self._retry_s
+            wanted.due_s = now_s + max(retry_s, REST_TIMES * (now_s - began_s))
+            wanted.failed_s = wanted.failed_s or now_s
+        return 0.0
+
+    async def obtain(self, held: Held) -> bool:
+        """Make one attempt now; returns whether the list was stored.
+
+        Raises:
+            StoreError: it cannot be written.
+        """
+        for source in (self.converted, self._fetched):
+            try:
+                if await run_job(partial(self._store, held, source)):
+                    self.on_stored(held)
+                    return True
+            except (ChunkMissing, Unavailable):
+                continue
+            except ValueError as error:
+                logger.warning("final_refused", **window_fields(held.space), error=str(error))
+        return False
+
+    def _fetched(self, held: Held, job: Job) -> Content:
+        return rows_in(
+            job.wait(partial(self._calls.chunk, held.space, held.hash, number))
+            for number in range(chunk_count(held.members))
+        )
+
+    def _store(self, held: Held, source: Callable[[Held, Job], Content | None], job: Job) -> bool:
+        if (content := source(held, job)) is not None:
+            self._lists.add(held.space, *content, lambda: self._queue.state.erased, job.rest, held)
+        return content is not None

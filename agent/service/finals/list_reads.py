@@ -1,0 +1,55 @@
+"""Reads the list of a certificate, and has it fetched if it is missing or corrupt."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+from agent.boards.finals import Certificate
+from agent.errors import NotFound, Unavailable
+from agent.service.finals.lookup import RequestedFinal
+from agent.service.services import Services
+from agent.store.final_list import Held, ListReader
+
+Result = TypeVar("Result")
+FETCH_WAIT_S = 5.0  # below the timeout of calls between shards
+
+
+async def read_list(
+    services: Services,
+    requested: RequestedFinal,
+    certificate: Certificate,
+    read: Callable[[ListReader], Result],
+) -> Result:
+    """Run a function over a list, on a thread. Erased names are hidden from it.
+
+    Raises:
+        Unavailable: (`busy`) the list is still being fetched.
+        NotFound: no reachable agent has it, and it is not the current one.
+    """
+    held, supply = requested.held(certificate), services.certifier.supply
+    for is_retry in (False, True):
+        try:
+            return await asyncio.to_thread(_read, services, held, read)
+        except ValueError:
+            if is_retry or supply.has_failed(held):
+                break
+            await supply.wait_for(held, FETCH_WAIT_S)
+    if certificate != requested.final.in_force and supply.has_failed(held):
+        raise NotFound(
+            "not_certified",
+            f"version: this agent has no rows of version {certificate.version} of"
+            f" {requested.window}",
+            hint="query an agent that was in the ring when this version was certified",
+        )
+    raise Unavailable(
+        "busy",
+        f"{requested.window} is certified, but its rows are still being fetched from peers",
+        hint="retry in a second, or use another agent",
+    )
+
+
+def _read(services: Services, held: Held, read: Callable[[ListReader], Result]) -> Result:
+    with services.certifier.lists.open(held, services.queue.state.erased.closed) as reader:
+        return read(reader)

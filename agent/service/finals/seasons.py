@@ -1,0 +1,37 @@
+"""Keeps a window's ID from naming two sets of final standings."""
+
+from __future__ import annotations
+
+from agent.boards.catalog import Board
+from agent.boards.windows.spec import name_of_id
+from agent.crdt.space import decode_space
+from agent.errors import Conflict
+from agent.service.finals.lookup import check_converted, prefix_of
+from agent.service.services import Services
+from agent.store.finals import certified_spaces
+
+
+async def check_seasons_are_new(services: Services, current: Board, proposed: Board) -> None:
+    """Raise `board_conflict` if a change adds a window whose ID was certified with other bounds."""
+    known = {counted.marks for counted in current.counted}
+    added = {
+        counted.series.name: counted
+        for counted in proposed.counted
+        if counted.marks not in known and counted.series.name.startswith("season:")
+    }
+    if not added:
+        return
+    check_converted(services, b"")
+    prefix = prefix_of(proposed.name, proposed.generation)
+    for space in await services.readers.read(lambda snapshot: certified_spaces(snapshot, prefix)):
+        decoded = decode_space(space)
+        counted = None if decoded is None else added.get(name_of_id(decoded.window))
+        if decoded is None or counted is None or space.startswith(counted.prefix):
+            continue
+        if counted.series.window(decoded.window) is not None:
+            raise Conflict(
+                "board_conflict",
+                f"windows: {decoded.window} of board {proposed.name!r} already has final standings"
+                " with other dates",
+                hint="give the new season another name",
+            )

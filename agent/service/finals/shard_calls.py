@@ -1,0 +1,70 @@
+"""Responds to the calls between shards that agent/finals declares."""
+
+from __future__ import annotations
+
+from agent.boards.final_rows import Ranked
+from agent.finals import shard_calls as calls
+from agent.finals.changes import Revision
+from agent.finals.conversion import converter
+from agent.finals.conversion.certificates import OldWindow
+from agent.finals.conversion.rows import OldRows
+from agent.finals.parts import Part
+from agent.finals.standings import Late
+from agent.service.services import Services
+from agent.store.final_list import Held
+
+
+@calls.SHARD_SURVEY
+async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
+    return await services.certifier.report(survey)
+
+
+@calls.SHARD_PARTS
+async def _parts(services: Services, queries: list[calls.PartQuery]) -> list[Part]:
+    return await services.certifier.own.parts(queries)
+
+
+@calls.SHARD_SORT
+async def _sort(services: Services, sorting: calls.Sorting) -> calls.Sorted | None:
+    return await services.certifier.own.sort(sorting)
+
+
+@calls.SHARD_PAGE
+async def _page(services: Services, request: tuple[calls.Sorting, int]) -> list[Ranked]:
+    return await services.certifier.own.page(*request)
+
+
+@calls.SHARD_RELEASE
+async def _release(services: Services, release: calls.Release) -> None:
+    await services.certifier.own.release(release)
+
+
+@calls.SHARD_CHUNK
+async def _chunk(services: Services, request: tuple[Held, int]) -> bytes:
+    return await services.certifier.chunk_of(*request)
+
+
+@calls.SHARD_LATE
+async def _late(services: Services, held: Held) -> tuple[int, list[Late]]:
+    late = services.certifier.late.of(held)
+    return late.members, [*late.shown]
+
+
+@converter.SHARD_OLD_MARKS
+async def _old_marks(services: Services, since: Revision | None) -> converter.OldMarks:
+    return await services.certifier.converter.old_marks(since)
+
+
+@converter.SHARD_OLD_WINDOWS
+async def _old_windows(services: Services, spaces: list[bytes]) -> list[OldWindow]:
+    return await services.certifier.converter.old_windows(spaces)
+
+
+@converter.SHARD_OLD_ROWS
+async def _old_rows(services: Services, request: tuple[bytes, bytes, int]) -> OldRows:
+    return await services.certifier.converter.old_rows(request)
+
+
+@converter.SHARD_OLD_USES
+async def _old_uses(services: Services, spaces: list[bytes]) -> list[converter.Use]:
+    return await services.certifier.converter.uses(spaces)

@@ -1,0 +1,250 @@
+"""The folder with an agent's lists of final standings, one file each (final_list.py).
+
+    WINDOW.HASH.ROWS.list   WINDOW is a hash of the window's space
+    *.part                  a list that is being written
+    members.db              listed_members.py
+
+Only shard 0 has lists. Their folder is outside that of the shard, so a split leaves it alone. Files
+appear and are replaced by renaming, so readers need no lock.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import sqlite3
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from hashlib import blake2b
+from pathlib import Path
+
+from agent.boards.erasures import Erasures
+from agent.boards.final_rows import FinalRow, ListHeader, split_chunk
+from agent.errors import StoreError, words_of
+from agent.store.final_list import Held, IsErased, ListReader, Paced, write_list
+from agent.store.listed_members import ListedMembers
+from agent.store.lock import give, make_folder, sync_file, sync_folder
+from agent.store.schema import is_damage
+
+FOLDER = "finals"
+UNFINISHED = "*.part"
+MEMBERS = "members.db"
+FILE_NAME = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{64})\.(\d+)\.list")
+_FIRST_SHARD = re.compile(r"shard-0-of-\d+")
+
+
+def lists_folder(database: Path) -> Path:
+    """The folder of the lists that belong to a database."""
+    folder = database.parent
+    return (folder.parent if _FIRST_SHARD.fullmatch(folder.name) else folder) / FOLDER
+
+
+def list_files(folder: Path) -> list[Path]:
+    """The finished lists in a folder, which need not exist."""
+    return sorted(path for path in folder.glob("*.list") if FILE_NAME.fullmatch(path.name))
+
+
+def _tag(space: bytes) -> str:
+    return blake2b(space, digest_size=8).hexdigest()
+
+
+def _publish(part: Path, path: Path) -> None:
+    with part.open("rb+") as file:
+        sync_file(file.fileno())
+    give(part, path.parent)
+    part.replace(path)
+    sync_folder(path.parent)
+
+
+class RestoredLists:
+    """The lists of a backup on their way into the folder of a stopped agent."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._parts: list[Path] = []
+
+    def path_for(self, name: str) -> Path:
+        """Where to write the next list."""
+        if not FILE_NAME.fullmatch(name):
+            raise StoreError(f"the backup holds a file with the invalid name {name[:80]!r}")
+        make_folder(self._folder)
+        self._parts.append(self._folder / f"{name}.part")
+        return self._parts[-1]
+
+    def publish(self) -> None:
+        """Replace the files of the same names, and keep the others."""
+        for path in self._folder.glob(f"{MEMBERS}*") if self._parts else ():
+            path.unlink()  # it lacks the names that were erased before it covered a list
+        for part in self._parts:
+            _publish(part, part.with_suffix(""))
+
+    def discard(self) -> None:
+        """Delete what was not published."""
+        for part in self._parts:
+            part.unlink(missing_ok=True)
+
+
+class ListFolder:
+    """An agent's lists. Methods that take a `pace` can take long, and belong on a thread.
+
+    They raise StoreError if the disk fails, and ValueError if a list is missing or corrupt.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._uri = folder.absolute().as_uri()
+        self._lock = threading.Lock()  # for changes of the folder
+        self._windows: dict[str, dict[bytes, int]] = {}
+        self._members = ListedMembers(folder / MEMBERS)
+        for path in list_files(folder):
+            tag, hash_, members, _ = path.name.split(".")
+            self._windows.setdefault(tag, {})[bytes.fromhex(hash_)] = int(members)
+
+    def close(self) -> None:
+        """Close the set of members."""
+        self._members.close()
+
+    def remove_unfinished(self) -> None:
+        """Delete what an earlier process was writing. Call before this one writes a list."""
+        for path in self.folder.glob(UNFINISHED):
+            path.unlink(missing_ok=True)
+
+    def of(self, space: bytes) -> dict[bytes, int]:
+        """By hash, the number of rows in each of a window's lists."""
+        return self._windows.get(_tag(space), {})
+
+    def path(self, held: Held) -> Path:
+        """The file of a list."""
+        return self.folder / f"{_tag(held.space)}.{held.hash.hex()}.{held.members}.list"
+
+    def _files(self) -> set[str]:
+        return {
+            f"{tag}.{hash_.hex()}.{members}.list"
+            for tag, lists in self._windows.copy().items()
+            for hash_, members in lists.items()
+        }
+
+    @contextmanager
+    def open(self, held: Held, is_erased: IsErased = lambda _name: False) -> Iterator[ListReader]:
+        """Read a list."""
+        with self._open(self.path(held).name, is_erased) as reader:
+            yield reader
+
+    def chunk(self, held: Held, number: int) -> bytes | None:
+        """One chunk of a list; None if it is missing or corrupt."""
+        with suppress(ValueError), self.open(held) as reader:
+            split_chunk(chunk := reader.chunk(number))
+            return chunk
+        return None
+
+    @contextmanager
+    def _open(self, name: str, is_erased: IsErased = lambda _name: False) -> Iterator[ListReader]:
+        try:
+            with closing(
+                sqlite3.connect(f"{self._uri}/{name}?immutable=1&mode=ro", uri=True)
+            ) as db:
+                yield ListReader(db, is_erased)
+        except sqlite3.Error as error:
+            is_bad = is_damage(error) or getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR"
+            if is_bad or not (self.folder / name).exists():
+                raise ValueError(f"cannot read the final standings: {error}") from error
+            raise StoreError(f"{self.folder / name}: {error}") from error
+
+    @contextmanager
+    def _unfinished(self) -> Iterator[Path]:
+        path = self.folder / f"{secrets.token_hex(8)}.part"
+        try:
+            make_folder(self.folder)
+            yield path
+        except (OSError, sqlite3.Error) as error:
+            raise StoreError(f"{self.folder}: cannot be written: {words_of(error)}") from error
+        finally:
+            path.unlink(missing_ok=True)
+
+    def add(
+        self,
+        space: bytes,
+        header: ListHeader,
+        rows: Iterable[FinalRow],
+        erasures: Callable[[], Erasures],
+        pace: Paced,
+        expected: Held | None = None,
+    ) -> Held:
+        """Store a list durably, without the names that have been erased by the time it appears.
+
+        Args:
+            erasures: returns the newest ones.
+            expected: the rows must have its hash.
+        """
+        erased = erasures()
+        if len(erased):
+            rows = (
+                row.erased() if row.member is not None and erased.closed(row.member) else row
+                for row in rows
+            )
+        with self._unfinished() as part:
+            with closing(sqlite3.connect(part, isolation_level=None)) as db:
+                held = write_list(db, space, header, rows, pace)
+            if expected not in (None, held):
+                raise ValueError("the rows do not match the certificate")
+            path = self.path(held)
+            self._cover(part.name, path.name, pace)
+            # A purge that misses this list has taken the lock first, so its erasures are in `now`.
+            with self._lock:
+                if len(now := erasures()) != len(erased):
+                    names = [
+                        each.name or b"" for each in now.unfinished() if not erased.has(each.id)
+                    ]
+                    are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
+                    self._erase(part.name, now, names if are_all else None, pace)
+                _publish(part, path)
+                self._windows[_tag(space)] = {**self.of(space), held.hash: held.members}
+        return held
+
+    def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
+        """Delete a window's other lists."""
+        with self._lock:
+            for hash_, members in self.of(space).items():
+                if hash_ not in hashes:
+                    try:
+                        self.path(Held(space, hash_, members)).unlink(missing_ok=True)
+                    except OSError as error:
+                        raise StoreError(f"{self.folder}: {words_of(error)}") from error
+            self._windows[_tag(space)] = {
+                hash_: members for hash_, members in self.of(space).items() if hash_ in hashes
+            }
+
+    def cover_all(self, pace: Paced) -> None:
+        """Add the names of the lists that the set of members lacks, such as restored ones."""
+        for name in self._files() - self._members.covered:
+            self._cover(name, name, pace)
+
+    def _cover(self, source: str, name: str, pace: Paced) -> None:
+        with suppress(ValueError, StoreError), self._open(source) as reader:
+            self._members.cover(name, reader.index.name_hashes(), pace)
+
+    def erasing(
+        self, erased: Erasures, names: Collection[bytes] | None, pace: Paced
+    ) -> Iterator[None]:
+        """Remove erased names from all lists, one list per step. Without `names`, read all rows."""
+        with self._lock:
+            files, covered = self._files(), self._members.covered
+            uncovered = files - covered
+        listed = None if names is None else self._members.among(names)
+        if covered is not self._members.covered:  # the set has just failed
+            listed = names if names is None else [*names]
+        for name in sorted(uncovered if listed == [] else files):
+            with self._lock, suppress(ValueError):  # corruption may be permanent
+                self._erase(name, erased, names if name in uncovered else listed, pace)
+            yield
+
+    def _erase(
+        self, name: str, erased: Erasures, names: Collection[bytes] | None, pace: Paced
+    ) -> None:
+        with self._open(name) as reader:
+            if chunks := reader.erased_chunks(erased.closed, names, pace):
+                with self._unfinished() as part:
+                    with closing(sqlite3.connect(part, isolation_level=None)) as db:
+                        reader.copy_without(db, erased.closed, chunks, pace)
+                    _publish(part, self.folder / name)
