@@ -91,8 +91,8 @@ class Said(NamedTuple):
 class Override(NamedTuple):
     """An operator's override, which begins a new version without these agents.
 
-    known: the beginnings of the hashes that were certified when it began. None if an older version
-        wrote it.
+    known: the beginnings of the hashes that were certified when it began, in hexadecimal. None if
+        an older version wrote it.
     """
 
     version: int
@@ -100,7 +100,7 @@ class Override(NamedTuple):
     without: tuple[str, ...]
     reason: str
     by: str
-    known: bytes | None = None
+    known: str | None = None
 
 
 class Certificate(NamedTuple):
@@ -188,7 +188,7 @@ def vote_in(mark: bytes) -> Certificate | None:
     return _certificate_in(0, content)
 
 
-def override_body(without: Iterable[str], reason: str, by: str, known: bytes | None) -> bytes:
+def override_body(without: Iterable[str], reason: str, by: str, known: str | None) -> bytes:
     """The body of an override's cell. Older versions read per-shard versions from the empty list.
 
     Raises:
@@ -232,7 +232,7 @@ class Final:
         if kind in (Kind.OVERRIDE, Kind.SHARDED_OVERRIDE):
             match content:
                 case [list(without), str(reason), str(by), *more]:
-                    known = next((each for each in more if isinstance(each, bytes)), None)
+                    known = next((each for each in more if isinstance(each, str)), None)
                     names = tuple(map(str, without))
                     self.overrides[version, name] = Override(
                         version, minor, names, reason, by, known
@@ -286,7 +286,7 @@ class Final:
             return False
         later = [each for each in self.overrides.values() if each.version > other.version]
         later = [each for each in later if each.version <= newest.version]
-        prefix = other.hash[:KNOWN_BYTES]
+        prefix = other.hash[:KNOWN_BYTES].hex()
         if not later or any(each.known is None or prefix in each.known for each in later):
             return True
         signers = {
@@ -303,9 +303,9 @@ class Final:
         return [unique[key] for key in sorted(unique, reverse=True)]
 
     @property
-    def known(self) -> bytes:
+    def known(self) -> str:
         """What an override that begins now records as `known`."""
-        return b"".join(each.hash[:KNOWN_BYTES] for each in self.lists[:KNOWN_MAX])
+        return "".join(each.hash[:KNOWN_BYTES].hex() for each in self.lists[:KNOWN_MAX])
 
     def omits(self, certificate: Certificate, agent: str) -> bool:
         """Whether a certificate was made without an agent that no override or deadline excluded."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
@@ -29,6 +30,7 @@ logger = structlog.get_logger()
 
 MISSING_S = 300.0  # a current list that no agent has provided for so long is a problem
 EARLIER_RETRY_S = 60.0
+CHUNK_RETRIES = 10
 REST_TIMES = 4  # the pause after a failed attempt, as a multiple of its duration
 
 Content = tuple[ListHeader, Iterable[FinalRow]]
@@ -137,9 +139,18 @@ class Supply:
 
     def _fetched(self, held: Held, job: Job) -> Content:
         return rows_in(
-            job.wait(partial(self._calls.chunk, held.space, held.hash, number))
+            job.wait(partial(self._chunk, held, number))
             for number in range(chunk_count(held.members))
         )
+
+    async def _chunk(self, held: Held, number: int) -> bytes:
+        """Once a transfer has begun, a brief outage must not discard it."""
+        may_arrive = number > 0 and len(self._queue.state.ring.names()) > 1
+        for _ in range(CHUNK_RETRIES if may_arrive else 0):
+            with suppress(ChunkMissing):
+                return await self._calls.chunk(held.space, held.hash, number)
+            await asyncio.sleep(self._retry_s)
+        return await self._calls.chunk(held.space, held.hash, number)
 
     def _store(self, held: Held, source: Callable[[Held, Job], Content | None], job: Job) -> bool:
         if (content := source(held, job)) is not None:

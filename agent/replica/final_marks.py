@@ -112,7 +112,7 @@ class OverrideFinal(Operation):
     without: tuple[str, ...]
     reason: str
     by: str
-    known: bytes = b""
+    known: str | None = None
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 from collections import Counter
+from concurrent.futures import CancelledError
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,15 +16,13 @@ from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.entry import Entry
-from agent.finals.copies import Copies
-from agent.finals.standings import Ordered
+from agent.finals.making import ListMaker
 from agent.finals.steps import Copied, CopyStandings
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
 from agent.replica.entries import Write
-from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, SetBan
-from agent.store.commit_queue import CommitQueue
+from agent.store import list_folder
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     certified,
@@ -80,9 +79,9 @@ async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
 async def test_an_agent_copies_one_window_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make, running, most = Copies.make, Counter[int](), 0
+    make, running, most = ListMaker.make, Counter[int](), 0
 
-    async def counted(copies: Copies, copy: CopyStandings) -> Copied | None:
+    async def counted(copies: ListMaker, copy: CopyStandings) -> Copied | None:
         nonlocal most
         running[id(copies)] += 1
         most = max(most, running[id(copies)])
@@ -91,7 +90,7 @@ async def test_an_agent_copies_one_window_at_a_time(
         finally:
             running[id(copies)] -= 1
 
-    monkeypatch.setattr(Copies, "make", counted)
+    monkeypatch.setattr(ListMaker, "make", counted)
     async with ring_of(tmp_path) as ring:
         await with_cup(ring)
         a = ring.agents["a"]
@@ -104,17 +103,19 @@ async def test_an_agent_copies_one_window_at_a_time(
     assert most == 1
 
 
-async def test_stopping_does_not_close_standings_that_a_thread_reads(tmp_path, monkeypatch):
-    hash_, close, events, stopped = Ordered.hash, Ordered.close, [], threading.Event()
+async def test_stopping_while_a_list_is_written_leaves_no_file(tmp_path, monkeypatch):
+    write_list, events, stopped = list_folder.write_list, [], threading.Event()
 
-    def slow_hash(*arguments):
+    def slow_write(*arguments):
         events.append("started")
         stopped.wait()
-        events.append("resumed")
-        return hash_(*arguments)
+        try:
+            return write_list(*arguments)
+        except CancelledError:
+            events.append("cancelled")
+            raise
 
-    monkeypatch.setattr(Ordered, "hash", slow_hash)
-    monkeypatch.setattr(Ordered, "close", lambda self: (events.append("closed"), close(self)))
+    monkeypatch.setattr(list_folder, "write_list", slow_write)
     try:
         async with ring_of(tmp_path, ("a",)) as ring:
             await with_cup(ring)
@@ -123,8 +124,8 @@ async def test_stopping_does_not_close_standings_that_a_thread_reads(tmp_path, m
             await eventually(lambda: events)
     finally:
         stopped.set()
-    await eventually(lambda: len(events) == 3)
-    assert events == ["started", "resumed", "closed"]
+    await eventually(lambda: events, equals=["started", "cancelled"])
+    await eventually(lambda: [*tmp_path.glob("a/finals/*")], equals=[])
 
 
 async def test_more_rows_than_one_chunk_keep_their_order(tmp_path: Path) -> None:
@@ -185,6 +186,7 @@ async def test_an_older_file_that_is_put_back_fetches_the_rows_again(tmp_path: P
         told = await certified(ring)
         await ring.stop("c")
         put_back(ring, "c")
+        shutil.rmtree(tmp_path / "c" / "finals", ignore_errors=True)
         c = await ring.start("c", put_back=True)
         assert await certified(ring) == told
 
@@ -198,7 +200,7 @@ async def test_a_name_erased_while_rows_are_fetched_is_not_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The purge of the name has passed by before the rows are there."""
-    submit = CommitQueue.submit
+    write_list, written, purged = list_folder.write_list, threading.Event(), threading.Event()
     async with ring_of(tmp_path) as ring:
         await with_cup(ring)
         await writes_alone(ring, "c", scores(p=3, q=2))
@@ -207,18 +209,22 @@ async def test_a_name_erased_while_rows_are_fetched_is_not_kept(
         await certified(ring)
         await ring.stop("c")
         put_back(ring, "c")
+        shutil.rmtree(tmp_path / "c" / "finals", ignore_errors=True)
 
-        async def confirmed() -> bool:
-            return ring.agents["c"].collector.counts.confirmed == 1
+        def write_before_the_purge(*arguments):
+            held = write_list(*arguments)
+            written.set()
+            purged.wait()
+            return held
 
-        async def late(queue: CommitQueue, operation: Any) -> Any:
-            if isinstance(operation, StoreFinalChunks) and not queue.state.erased.closed(b"q"):
-                await submit(queue, Erase(b"q", bytes(16)))
-                await eventually(confirmed)
-            return await submit(queue, operation)
-
-        monkeypatch.setattr(CommitQueue, "submit", late)
-        await ring.start("c", put_back=True)
+        monkeypatch.setattr(list_folder, "write_list", write_before_the_purge)
+        try:
+            c = await ring.start("c", put_back=True)
+            await eventually(written.is_set)
+            await c.do(Erase(b"q", bytes(16)))
+            await eventually(lambda: c.collector.counts.confirmed, equals=1)
+        finally:
+            purged.set()
 
         async def nameless(agent: Agent) -> bool:
             return [row.member for row in await rows(agent)] == [b"p", None]

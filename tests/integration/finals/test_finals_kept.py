@@ -13,8 +13,8 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE
 from agent.entry import Entry
-from agent.finals import steps
-from agent.finals.copies import Copies
+from agent.finals import supply
+from agent.finals.making import ListMaker
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
 from agent.replica.entries import Write
@@ -24,7 +24,6 @@ from agent.replica.moderation import SetBan
 from agent.replica.received import Import
 from agent.replica.ring_changes import ChangeAgent
 from agent.store.backup import opened
-from agent.store.finals import hashes_of, held_of
 from agent.store.lock import DATABASE
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.fixtures import gossip_rig
@@ -54,7 +53,7 @@ async def complete(agent: Agent) -> int:
         number = 0
         for space in found.marked([Kind.CERTIFICATE]):
             told = final_of(found.slots_of(MARKS_SPACE, space)).in_force
-            number += told is not None and told.hash in {one.hash for one in held_of(found, space)}
+            number += told is not None and told.hash in agent.certifier.lists.of(space)
         return number
 
     return await agent.readers.read(read)
@@ -175,7 +174,7 @@ async def test_status_reports_rows_that_no_peer_provides(tmp_path, monkeypatch):
         return await fetch(*arguments) if is_back.is_set() else None
 
     monkeypatch.setattr(FinalCalls, "fetch", fetch_when_back)
-    monkeypatch.setattr(steps, "MISSING_S", 0)
+    monkeypatch.setattr(supply, "MISSING_S", 0)
     async with ring_of(tmp_path, ("a",)) as ring:
         await with_cup(ring)
         await fill(ring.agents["a"], 1)
@@ -192,7 +191,7 @@ async def test_a_final_is_certified_while_members_are_banned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A ban arrives during every copy, so starting over after a ban would never finish."""
-    make, agreed, banned = Copies.make, asyncio.Barrier(2), []
+    make, agreed, banned = ListMaker.make, asyncio.Barrier(2), []
 
     async def make_during_a_ban(copies, copy):
         await agreed.wait()  # an earlier ban makes the agents agree on a new digest first
@@ -202,7 +201,7 @@ async def test_a_final_is_certified_while_members_are_banned(
         await ring.all(lambda agent: agent.queue.state.bans.hides(member, "cup"))
         return await make(copies, copy)
 
-    monkeypatch.setattr(Copies, "make", make_during_a_ban)
+    monkeypatch.setattr(ListMaker, "make", make_during_a_ban)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         await with_cup(ring)
         a = ring.agents["a"]
@@ -211,9 +210,7 @@ async def test_a_final_is_certified_while_members_are_banned(
         ring.clock.ms = CLOSED
         await certified(ring)
         assert len(banned) == 2
-        space = space_of(a)
-        copies = await a.readers.read(lambda found: hashes_of(found.connection, space))
-        assert len(copies) == 1
+        assert len([*tmp_path.glob("a/finals/*.list")]) == 1
 
 
 async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -> None:
