@@ -129,7 +129,7 @@ def assemble(
     queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting)
     queue.start()
     stack.push_async_callback(queue.stop)
-    peers = Peers(config, secrets, queue, readers, ring_clock)
+    peers = Peers(config, secrets, queue, readers, ring_clock, local_shards)
     projector = _build_projector(peers, rank_store, manual_clock)
     limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
     client = Client.for_agent(config, tracing)

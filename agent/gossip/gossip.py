@@ -21,7 +21,6 @@ from agent.gossip.exchange_client import ExchangeClient
 from agent.gossip.peer_connection import DOWN_S, SUSPECT_S, PeerConnection
 from agent.gossip.peers import Peers
 from agent.replica.exchange import ChunkLimits
-from agent.replica.features import FEATURES
 from agent.replica.membership import Ring
 from agent.replica.ring_changes import CaughtUp
 from agent.replica.state import State
@@ -80,8 +79,8 @@ class Gossip:
         try:
             if state.has_caught_up(
                 peers.logs_read(),
-                founds_ring=not self._seeds.urls,
-                met_seeds=not self._seeds.unreached,
+                founds_ring=self._seeds.founds_ring(state.ring),
+                met_seeds=not self._seeds.unreached(state.ring),
             ):
                 await self._queue.submit(CaughtUp())
             me = state.ring.agents.get(state.agent)
@@ -90,9 +89,10 @@ class Gossip:
             link = peers.links.get(me.url)
             if me.url in self._seeds.own_urls:
                 # An older record can win the merge after a restore, and an older agent drops the
-                # features when it changes the URL.
-                if me.features != FEATURES:
-                    await self._queue.submit(replace(peers.announcement(), url=me.url))
+                # fields that it does not know when it changes the URL.
+                announcement = replace(peers.announcement(), url=me.url)
+                if (me.features, me.shards) != (announcement.features, announcement.shards):
+                    await self._queue.submit(announcement)
             elif link is not None and (link.failures or link.exchanges):
                 logger.warning("own_address_corrected", former_url=me.url)
                 await self._queue.submit(peers.announcement())
@@ -114,7 +114,7 @@ class Gossip:
             for link in self._peers.links.values()
             if link.url in names
         )
-        met = set() if alone else self._seeds.reached
+        met = set() if alone else self._seeds.reached.keys() | self._seeds.without_shard
         for url in self._seeds.urls - state.ring.former_urls() - met:
             names.setdefault(url, "")
         me = state.ring.agents.get(state.agent)
@@ -179,7 +179,7 @@ class Gossip:
                     link.logged_error = ""
                 link.succeeded(loop.time(), self._now_ms())
                 if link.url in self._seeds.urls and link.name in self._queue.state.ring.agents:
-                    self._seeds.reached.add(link.url)
+                    self._seeds.reached[link.url] = link.name
                 if more:
                     link.due.set()  # after others had their turn
             except ExchangeRefused as error:

@@ -57,6 +57,7 @@ class Peers:
         queue: where chunks are submitted and the newest state is found.
         readers: where snapshots are read.
         clock: the ring's clock, as this agent knows it.
+        local_shards: all shards of this machine.
     """
 
     def __init__(
@@ -66,8 +67,10 @@ class Peers:
         queue: CommitQueue,
         readers: Readers,
         clock: RingClock,
+        local_shards: Sequence[int] = (),
     ) -> None:
         self.config = config
+        self._local_shards = tuple(local_shards) if config.ring.shards > 1 else ()
         self.secrets = secrets
         self.queue = queue
         self.readers = readers
@@ -111,8 +114,8 @@ class Peers:
 
     def announcement(self) -> Announce:
         """This agent's announcement to the ring."""
-        config = self.config
-        return Announce(config.agent.region, config.advertise, version("tallyring"))
+        region, url = self.config.agent.region, self.config.advertise
+        return Announce(region, url, version("tallyring"), shards=self._local_shards)
 
     def next_number(self) -> int:
         """Number a call: greater than all before."""
@@ -268,7 +271,7 @@ class Peers:
         """
         read = self.logs_read()
         names = [agent.name for agent in self.others() if agent.name not in read]
-        return names or sorted(self.seeds.unreached)
+        return names or sorted(self.seeds.unreached(self.state.ring))
 
     def awaited_seeds(self) -> list[str]:
         """The seeds that must respond before this agent certifies final standings."""

@@ -1,37 +1,63 @@
-"""Track which configured seeds have responded, and which are this agent itself."""
+"""Track which configured seeds may still lead to an unknown agent.
+
+A seed names a machine. One that runs only other shards never responds on this shard's port, so the
+region's other shards report what they know of it (agent/region/known_regions.py).
+"""
 
 from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import suppress
+from pathlib import Path
 from urllib.parse import urlsplit
+
+import msgspec
 
 from agent.config import Config
 from agent.replica.membership import Ring
 
+REPORTS_FILE = "seeds.json"
+
+
+class ShardReport(msgspec.Struct, frozen=True):
+    """What another shard knows of the ring's machines, by the URLs that this shard would call.
+
+    runs_shard: whether each machine has announced that it runs this shard.
+    regions: the region of each active agent.
+    """
+
+    runs_shard: dict[str, bool]
+    regions: dict[str, str]
+
 
 class Seeds:
-    """The URLs in `ring.seeds`, as seen since this process started.
+    """The URLs in `ring.seeds`.
 
-    urls: the seeds that may lead to another agent.
-    reached: the seeds at which an agent of the ring has responded.
+    urls: the seeds that may lead to another machine.
+    reached: the agent that has responded at each seed since this process started.
     own_urls: the URLs at which this agent has reached itself, possibly through a load balancer.
-    regions: the region of each seed that another shard has identified.
-    agents_of_shards: for each other shard, the region of its active agents, by their URL here.
+    without_shard: the seeds whose machines do not run this shard.
     """
 
     def __init__(self, config: Config) -> None:
         self._config = config
         self.own_urls = {config.advertise}
         self.urls = {seed.rstrip("/") for seed in config.ring.seeds} - self.own_urls
-        self.reached: set[str] = set()
-        self.regions: dict[str, str] = {}
-        self.agents_of_shards: dict[int, dict[str, str]] = {}
+        self.reached: dict[str, str] = {}
+        # Stored, because a restart may coincide with the loss of the only shards that know.
+        self._file = config.agent.data_dir / REPORTS_FILE
+        self._reports = _read_reports(self._file)
+        self.without_shard = self._without_shard()
 
-    @property
-    def unreached(self) -> set[str]:
-        """The seeds that have not responded."""
-        return self.urls - self.reached - self.own_urls
+    def founds_ring(self, ring: Ring) -> bool:
+        """Whether nothing suggests that another agent runs this shard."""
+        return not (self.urls - self.without_shard or self._in_unmet_regions(ring))
+
+    def unreached(self, ring: Ring) -> set[str]:
+        """The URLs that may lead to an agent of this shard, and have not responded."""
+        settled = {*self.reached, *self.own_urls, *self.without_shard, *ring.former_urls()}
+        return (self.urls - settled) | self._in_unmet_regions(ring)
 
     def awaited(self, ring: Ring) -> list[str]:
         """Return the seeds that may be agents missing from `ring`; certification waits for them.
@@ -40,25 +66,52 @@ class Seeds:
         operator has excluded or removed it. A region that only other shards know counts too.
         """
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
+        urls = self.unreached(ring) if peer_urls else self.urls - self.without_shard
+        return sorted((urls - peer_urls) | self._in_unmet_regions(ring))
+
+    async def note_report(self, shard: int, report: ShardReport) -> None:
+        """Record another shard's report. A seed that it no longer identifies keeps its entry."""
+        previous = self._reports.get(shard, ShardReport({}, {}))
+        machines = previous.runs_shard | report.runs_shard
+        report = ShardReport({u: machines[u] for u in machines.keys() & self.urls}, report.regions)
+        if report != previous:
+            self._reports[shard] = report
+            self.without_shard = self._without_shard()
+            await asyncio.to_thread(_write_reports, self._file, msgspec.json.encode(self._reports))
+
+    def _without_shard(self) -> set[str]:
+        claims = {claim for report in self._reports.values() for claim in report.runs_shard.items()}
+        return {url for url, runs in claims if not runs and (url, True) not in claims}
+
+    def _in_unmet_regions(self, ring: Ring) -> set[str]:
+        """The machines of the regions that only other shards know."""
         known = {self._config.agent.region, *(agent.region for agent in ring.agents.values())}
-        unmet = {
+        return {
             url
-            for agents in self.agents_of_shards.values()
-            for url, region in agents.items()
+            for report in self._reports.values()
+            for url, region in report.regions.items()
             if region not in known
         }
-        if not peer_urls:
-            return sorted(self.urls | unmet)
-        # A machine that runs only other shards never responds on this shard's port. Its region
-        # then runs this shard on another machine.
-        seeds = {url for url in self.unreached - peer_urls if self.regions.get(url) not in known}
-        return sorted(seeds | unmet)
 
     async def reached_self(self, url: str) -> None:
         """Record that `url` led to this agent, and drop the seed if it cannot lead elsewhere."""
         self.own_urls.add(url)
         if url in self.urls and await asyncio.to_thread(_is_local, url, self._config.listen[1]):
             self.urls.discard(url)
+
+
+def _read_reports(file: Path) -> dict[int, ShardReport]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=dict[int, ShardReport])
+    except (OSError, msgspec.DecodeError):
+        return {}
+
+
+def _write_reports(file: Path, content: bytes) -> None:
+    draft = file.with_suffix(".new")
+    with suppress(OSError):  # without the file, a restarted shard waits for the reports again
+        draft.write_bytes(content)
+        draft.replace(file)
 
 
 def _is_local(url: str, port: int) -> bool:

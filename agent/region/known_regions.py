@@ -1,53 +1,51 @@
-"""Shares what the shards know of the ring, so that none certifies without a known region."""
+"""Shares what the shards know of the ring's machines.
+
+A shard then waits for every region that another shard has met, and not for a seed that runs only
+other shards.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import NamedTuple
 
 from agent.errors import TallyringError
+from agent.gossip.seeds import ShardReport
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.shards import url_of
 
-
-class KnownRegions(NamedTuple):
-    """By the URL of shard 0, the region of each identified seed and of each active agent."""
-
-    seeds: dict[str, str]
-    agents: dict[str, str]
+SHARD_MACHINES = ShardCall[int, ShardReport]("machines", int, ShardReport, is_read=True)
 
 
-SHARD_REGIONS: ShardCall[None, KnownRegions] = ShardCall("regions", None, KnownRegions)
+@SHARD_MACHINES
+async def _report_for(region: Region, shard: int) -> ShardReport:
+    """Report on the machines that this shard knows, by their advertised URLs and their seeds.
 
-
-@SHARD_REGIONS
-async def _known_regions(region: Region, _: None) -> KnownRegions:
-    ring, peers, own = region.queue.state.ring, region.peers, region.shards.own
-    regions = {agent.url: agent.region for agent in ring.agents.values()}
-    regions |= {
-        url: ring.agents[link.name].region
-        for url, link in peers.links.items()
-        if link.name in ring.agents
-    }
-    return KnownRegions(
-        {url_of(url, -own): name for url, name in regions.items() if url in peers.seeds.urls},
-        {url_of(agent.url, -own): agent.region for agent in ring.active()},
+    An older agent announces no shards, so it is awaited only until its region has been met.
+    """
+    state, seeds = region.queue.state, region.peers.seeds
+    ring, offset = state.ring, shard - region.shards.own
+    # An active agent replaces a removed one at the same URL.
+    names = {agent.url: agent.name for agent in (*ring.agents.values(), *ring.active())}
+    names |= dict.fromkeys(seeds.own_urls, state.agent) | seeds.reached
+    return ShardReport(
+        {
+            url_of(url, offset): shard in ring.agents[name].shards
+            for url, name in names.items()
+            if name in ring.agents
+        },
+        {url_of(agent.url, offset): agent.region for agent in ring.active()},
     )
 
 
 async def share_regions(region: Region) -> None:
-    """Query one of the other shards per interval; runs until cancelled."""
-    shards, seeds = region.shards, region.peers.seeds
-
-    def of_own_shard(regions: dict[str, str]) -> dict[str, str]:
-        return {url_of(url, shards.own): name for url, name in regions.items()}
-
+    """Query one other shard per interval, or all of them until this one has caught up."""
+    shards, interval_s = region.shards, region.config.keeping.interval_s
     while shards.count > 1:
         for shard in shards.others:
-            with suppress(TallyringError):  # what was awaited stays awaited
-                known = await SHARD_REGIONS.ask(shards, shard, None)
-                seeds.regions |= of_own_shard(known.seeds)
-                seeds.agents_of_shards[shard] = of_own_shard(known.agents)
-            await asyncio.sleep(region.config.keeping.interval_s)
+            with suppress(TallyringError):  # the previous report remains valid
+                report = await SHARD_MACHINES.ask(shards, shard, shards.own)
+                await region.peers.seeds.note_report(shard, report)
+            caught_up = region.queue.state.caught_up
+            await asyncio.sleep(interval_s if caught_up else interval_s / shards.count)

@@ -1,10 +1,9 @@
 """Ring membership: the ring's agents and their incarnations, as cells. Pure.
 
-An agent's cell is (epoch, status, body) with body {"region", "url", "version", "features"}. An
-agent raises the epoch when its body changes; within one epoch the status only advances. A removal
-is final: its epoch is beyond every one that the agent, which may not know of it, could still
-announce. An incarnation's cell is (boot number, nonce, b"") of its newest process, and is written
-by itself alone.
+An agent's cell is (epoch, status, body) with an `AgentBody`. An agent raises the epoch when its
+body changes; within one epoch the status only advances. A removal is final: its epoch is beyond
+every one that the agent, which may not know of it, could still announce. An incarnation's cell is
+(boot number, nonce, b"") of its newest process, and is written by itself alone.
 """
 
 from __future__ import annotations
@@ -35,11 +34,15 @@ class AgentBody(msgspec.Struct, frozen=True):
     url: str
     version: str = ""
     features: frozenset[str] = frozenset()
+    shards: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RingAgent:
-    """One agent of the ring. `url`: where its peers reach it; `version`: empty if not known."""
+    """One agent of the ring. `url`: where its peers reach it; `version`: empty if not known.
+
+    shards: all that its machine runs; empty on a ring without shards, and for older versions.
+    """
 
     name: str
     region: str
@@ -49,6 +52,7 @@ class RingAgent:
     incs: tuple[int, ...] = ()
     version: str = ""
     features: frozenset[str] = frozenset()
+    shards: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,14 +242,22 @@ def changed(name: str, current: Value, status: Status | None, url: str | None) -
         content = msgspec.convert(body.unpack(packed), AgentBody)
         if content.url != url:
             epoch += 1
-            packed = pack_agent(content.region, url, content.version, content.features)
+            packed = pack_agent(
+                content.region, url, content.version, content.features, content.shards
+            )
     new = (epoch, agent_status, packed)
     return None if new == current else new
 
 
-def pack_agent(region: str, url: str, version: str = "", features: Iterable[str] = ()) -> bytes:
+def pack_agent(
+    region: str,
+    url: str,
+    version: str = "",
+    features: Iterable[str] = (),
+    shards: Iterable[int] = (),
+) -> bytes:
     """The body of an agent's cell in the ring."""
-    optional = {"version": version, "features": sorted(features)}
+    optional = {"version": version, "features": sorted(features), "shards": sorted(shards)}
     content = {"region": region, "url": url} | {k: v for k, v in optional.items() if v}
     return body.pack(content, "ring agent", BODY_BYTES_MAX)
 
@@ -263,6 +275,7 @@ def _agent(name: str, value: Value, incs: tuple[int, ...]) -> RingAgent | None:
             incs,
             content.version,
             content.features,
+            content.shards,
         )
     except (msgspec.ValidationError, ValueError):
         return None

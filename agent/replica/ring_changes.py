@@ -27,19 +27,20 @@ class Announce(Operation):
     url: str
     version: str = ""
     features: frozenset[str] = FEATURES
+    shards: tuple[int, ...] = ()
 
     def writes(self, state: State) -> bool:
         """Only where the ring does not know all of it yet."""
         known = state.ring.agents.get(state.agent)
         return known is None or self != Announce(
-            known.region, known.url, known.version, known.features
+            known.region, known.url, known.version, known.features, known.shards
         )
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write this agent's cell where it differs, and that of its incarnation."""
         state = batch.state
         key = agent_key(state.agent)
-        body = membership.pack_agent(self.region, self.url, self.version, self.features)
+        body = membership.pack_agent(self.region, self.url, self.version, self.features, self.shards)
         current = batch.value(key)
         changed = current is None or current[2] != body
         if changed:
