@@ -49,6 +49,7 @@ from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
 from agent.service.finals.erasing import record_positions
 from agent.service.services import Services
+from agent.startup.joining import finish_joining
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.disk_room import missing_bytes
@@ -179,7 +180,7 @@ def assemble(
         "writer": queue.watch,
         "readers": readers.watch,
         "samples": partial(take_samples, services),
-        "projector": projector.run,
+        "projector": partial(_project_once_joined, peers, projector),
         "rank_store": rank_store.run,
         "redis_scrubber": redis_scrubber.run,
         "gossip": gossip.run,
@@ -203,6 +204,12 @@ def assemble(
 def _notify(listeners: Sequence[Callable[[Commit], None]], commit: Commit) -> None:
     for listener in listeners:
         listener(commit)
+
+
+async def _project_once_joined(peers: Peers, projector: Projector) -> None:
+    """A partial database must not replace the region's ranks, which other processes serve."""
+    await finish_joining(peers)
+    await projector.run()
 
 
 def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | None) -> Projector:

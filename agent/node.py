@@ -37,6 +37,7 @@ from agent.service.admin.readiness import wait_for_leaving_shards
 from agent.service.services import Services
 from agent.startup.begin import begin
 from agent.startup.bootstrap import bootstrap
+from agent.startup.joining import begin_joining
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -194,6 +195,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
             tracing=opened.tracing,
         )
         services, frontend = agent.services, Frontend(agent.services)
+        await begin_joining(services.peers)
         await agent.announce()
         opened.server.serve(frontend)
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs

@@ -32,6 +32,7 @@ from agent.api.live import EVENT_STREAM
 from agent.api.metrics import AgentCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer
 from agent.api.routes import ROUTES
+from agent.api.while_joining import check_joined
 from agent.background_loop import is_set_within
 from agent.errors import Malformed, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
@@ -125,6 +126,7 @@ def _handler(frontend: Frontend, server: AgentServer) -> Handler:
                 caller = route.url_caller(services, values, text)
             else:
                 caller = route.caller(auth, request, values)
+            check_joined(services, route, values)
             query = route.parse_query(text) if text else target.no_query
             route.check_body(request)
             if "Expect" in request.headers:

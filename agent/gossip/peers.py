@@ -46,6 +46,7 @@ from agent.store.token import read_token
 FIRST_NUMBER = 1_000_000  # of a call: above those that were made before this agent began
 DAMAGED_MAX = 10_000  # cells remembered; a scrub finds the others again
 VIEWS_MAX = 512  # processes remembered; each has proven the secret
+JOINING = "joining"  # the cause for which clients are rejected until `Peers.joined` is set
 
 
 class Peers:
@@ -88,6 +89,8 @@ class Peers:
         self._restarts.check(config.name, [ms / 1_000 for ms in starts_ms])
         self.joining: dict[str, Joiner] = {}
         self.seeds = Seeds(config)
+        self.joined = asyncio.Event()  # see agent/startup/joining.py
+        self.joined.set()
         # By peer: the process that last reported its time zones, and those that differ here.
         self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
         # Whether cells are being dropped here: then the fingerprint of all says nothing.
@@ -111,6 +114,11 @@ class Peers:
         """This process, as it names itself in messages."""
         state = self.queue.state
         return Sender(state.agent, state.inc, state.log, state.boot)
+
+    def check_joined(self) -> None:
+        """Raise `busy` while this agent lacks the ring's data."""
+        if not self.joined.is_set():
+            self.queue.check_refusing(from_client=True)
 
     def announcement(self) -> Announce:
         """This agent's announcement to the ring."""

@@ -99,6 +99,7 @@ class SnapshotServer:
             ExchangeRefused: malformed.
             Unavailable: (`busy`) no snapshot can be made.
         """
+        self._peers.check_joined()
         want, has = array(tuple(call.body), "snapshot", 2)
         integer(want, "snapshot.want", LOOK)
         has = octets(has, "snapshot.id", SNAPSHOT_ID_BYTES)

@@ -64,7 +64,8 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
     problems += [
         Problem(f"writes are rejected: {detail}", "send writes to another agent")
         for cause, detail in ring.get("refuses", {}).items()
-        if cause != "leaving" and not any(detail in alarm for alarm in ring["alarms"])
+        if cause not in ("leaving", "joining")
+        and not any(detail in alarm for alarm in ring["alarms"])
     ]
     if trouble := ring.get("finals", {}).get("trouble"):
         problems.append(
@@ -78,7 +79,15 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             )
         )
     ranks = ranks_of(ring)
-    if ranks["state"] in ("starting", "rebuilding"):
+    if "joining" in ring.get("refuses", {}):
+        if not seeds:
+            problems.append(
+                Problem(
+                    f"{ring['agent']} started empty and is busy until it has a peer's data",
+                    "wait, or use another agent",
+                )
+            )
+    elif ranks["state"] in ("starting", "rebuilding"):
         total = "" if ranks["to_fill"] is None else f", {ranks['filled']:,} of {ranks['to_fill']:,}"
         problems.append(
             Problem(

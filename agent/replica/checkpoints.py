@@ -23,6 +23,7 @@ class Checkpoint(IntEnum):
     ATTESTED = -2  # the lsn up to which it has reported them as purged
     POLICY_LOG = -3  # the log of shard 0 that this shard copies
     POLICY_LSN = -4  # and up to where
+    JOINING = -5  # 1 while a database that started empty lacks the ring's data
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

@@ -40,7 +40,9 @@ class Announce(Operation):
         """Write this agent's cell where it differs, and that of its incarnation."""
         state = batch.state
         key = agent_key(state.agent)
-        body = membership.pack_agent(self.region, self.url, self.version, self.features, self.shards)
+        body = membership.pack_agent(
+            self.region, self.url, self.version, self.features, self.shards
+        )
         current = batch.value(key)
         changed = current is None or current[2] != body
         if changed:

@@ -152,8 +152,13 @@ class LocalAgent:
 
     @property
     def url(self) -> str:
-        """The URL for clients."""
+        """The URL of its base port, which serves clients if it runs shard 0."""
         return f"http://127.0.0.1:{self.port}"
+
+    @property
+    def first_url(self) -> str:
+        """The URL for clients, whichever shards it runs."""
+        return self.urls[0] if self.settings.get("agent", {}).get("run") else self.url
 
     @property
     def urls(self) -> list[str]:

@@ -157,21 +157,26 @@ class LocalRing:
             settings[section] = {**settings.get(section, {}), **fields}
         return settings
 
+    def launch(self, name: str) -> AgentProcess:
+        """Start a stopped or killed agent without waiting for it."""
+        agent = self.agents[name]
+        agent.process = AgentProcess(agent.config, agent.log)
+        return agent.process
+
     async def start(self, name: str, within_s: float = READY_S) -> None:
         """Start a stopped or killed agent, and wait until it is ready and its Redis is filled.
 
         Raises:
             RingError: it ended, or was not ready in time.
         """
-        agent = self.agents[name]
-        agent.process = AgentProcess(agent.config, agent.log)
+        agent, process = self.agents[name], self.launch(name)
         timeout, why = aiohttp.ClientTimeout(total=ANSWER_S), "no answer"
         try:
             async with asyncio.timeout(within_s), aiohttp.ClientSession(timeout=timeout) as session:
                 while why := await agent.why_not_ready(session):
-                    if agent.process.returncode is not None:
+                    if process.returncode is not None:
                         raise RingError(
-                            f"agent {name} ended with code {agent.process.returncode} at its start"
+                            f"agent {name} ended with code {process.returncode} at its start"
                             f"\n{agent.end_of_log}"
                         )
                     await asyncio.sleep(POLL_S)
@@ -275,14 +280,15 @@ class LocalRing:
         specs, agents = list(boards), list(self.agents.values())
         async with aiohttp.ClientSession() as session:
             for spec in specs:
-                url = f"{agents[0].url}/v1/boards/{spec.name}"
+                url = f"{agents[0].first_url}/v1/boards/{spec.name}"
                 async with session.put(url, json=spec.document()) as response:
                     if response.status != 200:
                         detail = (await response.json())["detail"]
                         raise RingError(f"board {spec.name!r} is refused: {detail}")
+            urls = [f"{agent.first_url}/v1/boards/{s.name}" for agent in agents for s in specs]
             try:
                 async with asyncio.timeout(READY_S):
-                    for url in [f"{a.url}/v1/boards/{s.name}" for a in agents for s in specs]:
+                    for url in urls:
                         while not await _is_known(session, url):  # noqa: ASYNC110 -- remote
                             await asyncio.sleep(POLL_S)
             except TimeoutError:

@@ -107,11 +107,9 @@ async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
             await ring.stop("eu")
             if emptied:
                 disks.empty(ring["eu"])
-            await ring.start("eu")
-            said = (await Cli(ring["eu"]).call("status")).output
-            assert said.startswith(
-                f"1 problem: eu has no peers and is waiting for its seeds: {seed}"
-            )
+            ring.launch("eu")
+            waiting = f"1 problem: eu has no peers and is waiting for its seeds: {seed}"
+            await until_status(("status", "--url", ring["eu"].url), waiting)
 
 
 async def test_agents_with_different_secrets_are_named() -> None:

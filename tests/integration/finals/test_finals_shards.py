@@ -201,6 +201,16 @@ async def test_seed_that_runs_only_another_shard_does_not_delay_the_final(finals
     await finals.assert_whole("eu", "partial", day, ranked(SCORES))
 
 
+async def start_as_separate_ring(finals, name):
+    """Start an empty agent that serves without having reached its seeds."""
+    seeds = finals.ring[name].settings["ring"]["seeds"]
+    finals.ring.change(name, "ring", "seeds", [])
+    await finals.start(name)
+    await finals.ring.stop(name)
+    finals.ring.change(name, "ring", "seeds", seeds)
+    await finals.start(name)
+
+
 async def test_shard_that_has_not_met_a_region_waits_for_it():
     async with running_finals(("eu",), 2) as finals:
         boards = ("empty-here", "played-here")
@@ -208,7 +218,7 @@ async def test_shard_that_has_not_met_a_region_waits_for_it():
             await finals.board(board)
         us = await finals.ring.add("us", start=False)
         finals.cut_first_shard()
-        await finals.start("us")
+        await start_as_separate_ring(finals, "us")
         windows = [{"name": "day", "keep": "2d"}, {"name": "all"}]
         for board in boards:
             definition = {"rule": "sum", "ties": "member", "windows": windows}
@@ -244,7 +254,7 @@ async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
         proxies = (*finals.ring["eu"].proxies, *us.proxies)
         for proxy in proxies:
             proxy.cut()
-        await finals.start("us")
+        await start_as_separate_ring(finals, "us")
         windows = [{"name": "day", "keep": "2d"}, {"name": "all"}]
         definition = {"rule": "sum", "ties": "member", "windows": windows}
         await finals.send("us", "PUT", "/v1/boards/cup", definition)

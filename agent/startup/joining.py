@@ -1,0 +1,73 @@
+"""Keeps an agent that started empty out of service until it has the ring's data.
+
+The condition is stored as a checkpoint. A restart in the middle of the first transfer therefore
+continues to wait, and a later restart during an outage does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+import structlog
+
+from agent.errors import Indefinite, Refused, Unavailable
+from agent.gossip.peers import JOINING, Peers
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+
+logger = structlog.get_logger()
+
+POLL_S = 0.02
+RETRY_S = 1.0
+
+
+async def begin_joining(peers: Peers) -> None:
+    """Reject clients if the database has yet to be filled. Call before the first announcement."""
+    queue = peers.queue
+    is_empty = not queue.cells and not peers.seeds.founds_ring(queue.state.ring)
+    if not (is_empty or Checkpoint.JOINING.of(queue.state)):
+        return
+    queue.refusing_clients[JOINING] = partial(
+        Unavailable,
+        "busy",
+        "this agent started empty and has not yet received the ring's data from a peer",
+        hint="use another agent meanwhile; GET /v1/ring shows the progress and unreachable seeds",
+    )
+    peers.joined.clear()
+    await _store(peers, is_joining=True)
+
+
+async def finish_joining(peers: Peers) -> None:
+    """Wait until the agent has the ring's data, then admit clients."""
+    if peers.joined.is_set():
+        return
+    while not has_joined(peers):  # noqa: ASYNC110 -- the condition also changes with time
+        await asyncio.sleep(POLL_S)
+    while not await _store(peers, is_joining=False):  # noqa: ASYNC110 -- the disk may be full
+        await asyncio.sleep(RETRY_S)
+    del peers.queue.refusing_clients[JOINING]
+    peers.joined.set()
+    logger.info("ring_joined", cells=peers.queue.cells)
+
+
+def has_joined(peers: Peers) -> bool:
+    """Whether this agent has the full log of a complete peer, or is part of a new ring.
+
+    Only the end of a log carries `times`, and only complete agents originate them. In a new ring
+    nobody may be complete yet: there, all that respond must have been read, and at least one must.
+    """
+    state, seeds = peers.state, peers.seeds
+    if state.caught_up or state.times:
+        return True
+    links = [link for link in peers.links.values() if link.url not in seeds.without_shard]
+    if any(link.rows_left or (link.state == "ok" and not link.has_read) for link in links):
+        return False
+    return bool(peers.logs_read()) or not (seeds.unreached(state.ring) or peers.others())
+
+
+async def _store(peers: Peers, *, is_joining: bool) -> bool:
+    with suppress(Refused, Indefinite):
+        await peers.queue.submit(SetCheckpoints({Checkpoint.JOINING: int(is_joining)}))
+        return True
+    return False

@@ -1,0 +1,98 @@
+"""An agent that starts empty serves nothing until it has a peer's full log."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from contextlib import suppress
+
+import aiohttp
+
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.local_ring_rig import (
+    SETTINGS,
+    SUM,
+    answer,
+    define,
+    members,
+    process_at,
+    send,
+)
+from tests.waiting import eventually
+
+ENTRIES = "/v1/boards/b/entries"
+MEMBERS = 2_000
+
+
+async def start_unready(session, ring, name, path, reasons):
+    """Start an agent, and wait for these reasons from its readiness probe."""
+    ring.launch(name)
+
+    async def reported():
+        with suppress(aiohttp.ClientError):
+            return (await answer(session, ring[name], "GET", path))[1]["reasons"]
+
+    await eventually(reported, equals=reasons)
+
+
+async def assert_busy(session, agent, member):
+    for method, path, body in (
+        ("POST", ENTRIES, {"member": member, "add": 1}),
+        ("POST", f"/v1/counters/{member}", {"by": 1}),
+        ("GET", f"{ENTRIES}/{member}", None),
+        ("GET", f"/v1/counters/{member}", None),
+    ):
+        status, problem = await answer(session, agent, method, path, body)
+        assert status == 503, (path, problem)
+        assert problem["definite"]
+        assert problem["code"] == "busy" or (agent.shards > 1 and problem["code"] == "rebuilding")
+
+
+async def test_empty_agent_is_busy_until_it_has_a_full_log(session):
+    settings = SETTINGS | {
+        "ring": {**SETTINGS["ring"], "shards": 1},
+        "gossip": {**SETTINGS["gossip"], "chunk_rows_max": 50},
+    }
+    async with LocalRing(["a"], links=True, settings=settings) as ring:
+        await define(session, ring, SUM)
+        entries = [{"member": f"m{number}", "add": 1} for number in range(MEMBERS)]
+        await send(session, ring["a"], "POST", ENTRIES, {"entries": entries})
+        new = await ring.add("z", start=False)
+        ring.cut_off("a")
+        for _ in range(2):  # a restart does not end the wait
+            await start_unready(session, ring, "z", "/readyz", ["writes: joining"])
+            await assert_busy(session, new, "m0")
+            assert "joining" in (await send(session, new, "GET", "/v1/ring"))["refuses"]
+            ring.kill("z")
+
+        async def first_page():
+            with suppress(aiohttp.ClientError):
+                status, page = await answer(session, new, "GET", ENTRIES)
+                assert status == 503 or page["total"] == MEMBERS, page
+                return status == 200
+
+        ring.heal()
+        await asyncio.gather(ring.start("z"), eventually(first_page))
+
+        for name in "az":
+            ring.kill(name)
+        await ring.start("z")
+        await send(session, new, "POST", ENTRIES, {"member": "m0", "add": 1})
+
+
+async def test_shard_that_has_joined_does_not_forward_to_one_that_has_not(session):
+    settings = SETTINGS | {"ring": {**SETTINGS["ring"], "shards": 2}}
+    async with LocalRing(["a"], settings=settings) as ring:
+        await define(session, ring, SUM)
+        paused = process_at(ring["a"].port + 1)
+        os.kill(paused, signal.SIGSTOP)
+        try:
+            new = await ring.add("z", start=False)
+            await start_unready(
+                session, ring, "z", "/readyz?shard=all", ["shard 1: writes: joining"]
+            )
+            await assert_busy(session, new, members(1, 1)[0])
+            await send(session, new, "POST", ENTRIES, {"member": members(0, 1)[0], "add": 1})
+        finally:
+            os.kill(paused, signal.SIGCONT)
