@@ -192,6 +192,7 @@ def assemble(
         "policy": services.policy.run,
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
+        "silent_shards": shards.silent.run,
         "rank_health": ranks.sets.health.run,
         "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes, disk_users),
         "flush": readers.flush_when_quiet,

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar
 
 import aiohttp
@@ -25,6 +27,7 @@ from agent.errors import (
 from agent.gossip.client import why_unreachable
 from agent.gossip.ring_secret import shard_token
 from agent.ranks.coalesce import Coalescer
+from agent.region.silent_shards import SilentShards
 from agent.shards import name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
@@ -37,7 +40,7 @@ CALLS_MAX = 32  # that wait together
 # Of one request with several of them. One that is larger alone, with a client's whole batch, has a
 # request of its own.
 CALLS_BYTES_MAX = 512 * 2**10
-UNAUTHORIZED = 401
+UNAUTHORIZED, UNAVAILABLE = 401, 503
 CONNECTIONS_MAX = 8_192  # a request that waits for something has one
 
 # What callers tell from other errors, by status.
@@ -126,6 +129,7 @@ class Shards:
     """The shards of this region.
 
     own: that of this process. count: how many there are.
+    silent: the addresses that calls skip; the caller runs `silent.run()`.
 
     Args:
         config: of this process; None for the only shard.
@@ -145,14 +149,18 @@ class Shards:
         if config is not None:
             self.own, self.count = config.served[0], config.ring.shards
             self._machines = config.ring.machines
-            self._here = f"http://{config.agent.listen}"
             self._advertised = config.advertise
+            self._listening = {
+                self._mine(shard): url_of(f"http://{config.agent.listen}", shard - self.own)
+                for shard in range(self.count)
+            }
             self._region, self._ring = config.agent.region, config.ring.name
         self.read_s = (config.api if config else ApiSection()).shard_read_s
         self.local = local or [self.own]
         self._tls = tls_of(config.tls if config else TlsSection())
         self._secrets = secrets
         self._session: aiohttp.ClientSession | None = None
+        self.silent = SilentShards(self._responds)
         self._calls: Coalescer[tuple[int, str], tuple[bytes, float], Answered]
         self._calls = Coalescer(self._ask, CALLS_MAX)
 
@@ -203,7 +211,7 @@ class Shards:
         call = request, asyncio.get_running_loop().time()
         if local:
             ((succeeded, answer),) = await self._ask_part(shard, name, (request,), local=True)
-        elif waits:
+        elif waits or self._reached.get(shard) in self.silent:  # do not queue behind a hung call
             ((succeeded, answer),) = await self._ask((shard, name), (call,))
         else:
             succeeded, answer = await self._calls.ask((shard, name), call)
@@ -251,12 +259,9 @@ class Shards:
         """Send a request to a shard, on whichever machine it runs; returns status and body.
 
         Raises:
-            Unavailable: it is unreachable, so nothing was sent.
+            Unavailable: it is unreachable or not ready, so nothing was done.
             Indefinite: it did not respond.
         """
-        if self._session is None:
-            connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
-            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
         timeout = aiohttp.ClientTimeout(TIMEOUT_S, connect=self.read_s)
         ring = name_of_shard(self._ring, shard, self.count)
         token = shard_token(self._secrets()[0], self._region, ring)
@@ -265,36 +270,72 @@ class Shards:
         urls = [mine]  # first, as it may be back; a closed port on this machine refuses at once
         if shard != self.own and not local:
             urls += [self.urls[shard], *(url_of(machine, shard) for machine in self._machines)]
-        tls_error = ""
+        problem = "is unreachable"
         for url in dict.fromkeys(urls):
-            at = url_of(self._here, shard - self.own) if url == mine else url
+            if url in self.silent:
+                continue
             try:
-                async with self._session.post(
-                    URL(at + path, encoded=True),
-                    data=body,
-                    headers=signed,
-                    allow_redirects=False,
-                    timeout=timeout,
-                    ssl=self._tls.client() or True,
+                async with self._request(
+                    "POST", url, path, data=body, headers=signed, timeout=timeout
                 ) as response:
                     if response.status == UNAUTHORIZED:
                         continue  # it is another shard, or of another region
+                    if response.status == UNAVAILABLE:
+                        problem = "is starting, joining the ring or overloaded"
+                        continue
                     if TLS_REQUIRED in response.headers:
-                        tls_error = f": {url} requires TLS; use https:// in ring.machines"
+                        problem += f": {url} requires TLS; use https:// in ring.machines"
                         continue
                     self._reached[shard] = url
                     return response.status, await response.read()
             except aiohttp.ClientSSLError as error:
-                tls_error = f": {url}: {why_unreachable(error, url)}"
-            except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-                continue  # it may run on another machine by now
+                problem += f": {url}: {why_unreachable(error, url)}"
+            except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+                if not _is_refused(error):
+                    self.silent.suspect(url)
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
+                self.silent.suspect(url)
                 raise Indefinite(f"shard {shard} did not respond: {words_of(error)}") from None
+            except asyncio.CancelledError:  # usually by the timeout of a read
+                self.silent.suspect(url)
+                raise
         raise Unavailable(
             "busy",
-            f"shard {shard} of this region is unreachable{tls_error}",
+            f"shard {shard} of this region {problem}",
             hint="retry shortly; GET /v1/ring lists the address of each shard",
         )
+
+    async def _responds(self, url: str) -> bool:
+        """Whether a request to a shard's address would end promptly, even if it fails."""
+        try:
+            async with self._request(
+                "GET", url, "/healthz", timeout=aiohttp.ClientTimeout(self.read_s)
+            ):
+                return True
+        except (aiohttp.ClientSSLError, aiohttp.ServerDisconnectedError):
+            return True
+        except (aiohttp.ClientError, OSError, TimeoutError) as error:
+            return _is_refused(error)
+
+    def _request(
+        self, method: str, url: str, path: str, **options: Any
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Send a request to a shard's URL. This machine's shards are called where they listen."""
+        if self._session is None:
+            connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
+            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
+        return self._session.request(
+            method,
+            URL(self._listening.get(url, url) + path, encoded=True),
+            allow_redirects=False,
+            ssl=self._tls.client() or True,
+            **options,
+        )
+
+
+def _is_refused(error: BaseException) -> bool:
+    """Whether a running machine has rejected the connection, which costs no wait."""
+    return isinstance(error, OSError) and error.errno == errno.ECONNREFUSED
 
 
 def version_mismatch(shard: int | None = None) -> Unavailable:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -21,7 +21,7 @@ from tests.waiting import eventually
 
 @asynccontextmanager
 async def other_shard(
-    answer: Callable[[web.Request], Awaitable[web.StreamResponse]],
+    answer: Callable[[web.Request], Awaitable[web.StreamResponse]], read_s: float = 60.0
 ) -> AsyncIterator[Shards]:
     """A client of a shard 1 that answers every request with a function."""
     app = web.Application(client_max_size=CALLS_BYTES_MAX * 4)
@@ -37,12 +37,15 @@ async def other_shard(
                 "machines": [f"http://127.0.0.1:{server.port - 1}"],
             },
             "redis": {"url": "redis://127.0.0.1"},
-            "api": {"shard_read_s": 60.0},
+            "api": {"shard_read_s": read_s},
         }
         shards = Shards(parse(document, Path("/nowhere"), {}), lambda: [b"secret"])
+        probing = asyncio.create_task(shards.silent.run())
         try:
             yield shards
         finally:
+            probing.cancel()
+            await asyncio.wait([probing])
             await shards.close()
 
 
@@ -136,3 +139,32 @@ async def test_a_shard_of_another_version_gives_a_retryable_error():
     async with other_shard(unknown_call) as shards:
         with pytest.raises(Unavailable, match="version"):
             await shards.ask(1, "echo", msgspec.msgpack.encode("write"))
+
+
+async def test_silent_shard_is_not_called_until_it_responds_to_a_probe():
+    calls, probes, resumed = [], [], asyncio.Event()
+
+    async def answer(request):
+        (probes if request.method == "GET" else calls).append(request.path)
+        await resumed.wait()
+        return web.Response(body=msgspec.msgpack.encode([(True, "answered")]))
+
+    async with other_shard(answer, read_s=0.2) as shards:
+
+        async def ask(**options):
+            with suppress(Unavailable):
+                return await shards.ask(1, "echo", msgspec.msgpack.encode("call"), **options)
+
+        resumed.set()
+        assert await ask()
+        resumed.clear()
+        hung = asyncio.create_task(ask())
+        timed_out = asyncio.create_task(ask(waits=True))
+        await eventually(lambda: len(calls) == 3)
+        timed_out.cancel()
+        await eventually(lambda: len(probes) > 1)
+        assert [await ask(), await ask(waits=True)] == [None, None]
+        assert (len(calls), hung.done()) == (3, False)
+        resumed.set()
+        assert await hung
+        await eventually(ask)
