@@ -198,6 +198,22 @@ class SortedSets:
         self._raise_floor(shard, Progress.of(watermark))
         return True
 
+    async def missing_shards(self) -> list[int]:
+        """The other shards that have no ranks in Redis, which fails every read of all shards.
+
+        Raises:
+            RedisError, OSError, Unavailable: Redis cannot be read.
+        """
+        missing = []
+        others = [shard for shard in self.shards if shard != self.own]
+        for client, shards in await self._client.by_node(others):
+            hashes = await client.hashes([Keys(shard).watermark for shard in shards])
+            for shard, watermark in zip(shards, map(watermark_in, hashes), strict=True):
+                claim = watermark and watermark.claim
+                if not claim or (claim.ring, claim.region) != self.owners[shard]:
+                    missing.append(shard)
+        return sorted(missing)
+
     def _fail(self, error: Exception, read: Callable[[], Awaitable[object]]) -> NoReturn:
         """Have a failed read repeated in the background, and raise the client's error."""
         self.health.failed(read)

@@ -6,6 +6,8 @@ import asyncio
 import sqlite3
 from collections.abc import Sequence
 
+from redis.exceptions import RedisError
+
 from agent.errors import Refused
 from agent.projection.status import Phase
 from agent.region.shard_client import Answer, Request, ShardCall
@@ -13,6 +15,7 @@ from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
+REDIS_LOOK_S = 1.0
 LEAVING_POLL_S = 0.2
 SHARD_READY = ShardCall[str, list[str]]("ready", str, list[str], is_read=True)
 SHARD_LEAVING = ShardCall[None, bool]("is_leaving", None, bool)
@@ -22,16 +25,20 @@ async def why_not_ready(services: Services, served: str, shards: Sequence[int]) 
     """List the reasons why some local shards, or this process if none are given, are not ready.
 
     Args:
-        served: "writes", or "ranks" to require rank reads as well.
+        served: "writes", or "ranks" to require rank reads as well, which cover the whole region.
     """
-    if not shards:
-        return await _reasons(services, served)
-    results = await ask_local_shards(services, shards, SHARD_READY, served)
-    return [
-        f"shard {shard}: {reason}"
-        for shard, result in results.items()
-        for reason in (["unreachable"] if result is None else result)
-    ]
+    if shards:
+        results = await ask_local_shards(services, shards, SHARD_READY, served)
+        reasons = [
+            f"shard {shard}: {reason}"
+            for shard, result in results.items()
+            for reason in (["unreachable"] if result is None else result)
+        ]
+    else:
+        reasons = await _reasons(services, served)
+    if not reasons and served == "ranks" and services.shards.count > 1:
+        return await _region_rank_reasons(services)
+    return reasons
 
 
 async def wait_for_leaving_shards(services: Services) -> None:
@@ -84,6 +91,15 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
     causes = [*queue.refusing, *queue.refusing_clients]
     busy = queue.why_busy()
     return [f"writes: {cause}" for cause in (causes or ([busy] if busy else []))]
+
+
+async def _region_rank_reasons(services: Services) -> list[str]:
+    try:
+        async with asyncio.timeout(REDIS_LOOK_S):
+            missing = await services.ranks.sets.missing_shards()
+    except (RedisError, OSError, TimeoutError, Refused):
+        return ["ranks: reads are failing"]
+    return [f"ranks: shard {shard} is not in Redis" for shard in missing]
 
 
 def _rank_reasons(services: Services) -> list[str]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import aiohttp
 
+from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import POLL_S, SETTINGS, ask, members
@@ -99,7 +100,8 @@ async def divided_regions(folder, *regions):
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         urls = {region: (await enter(valkey(folder / region))).url for region in regions}
-        ring = await enter(LocalRing([], settings=settings))
+        ports = {f"{region}-{n}": free_port(count=4) for region in regions for n in (1, 2)}
+        ring = await enter(LocalRing([], settings=settings, ports=ports))
         machines = Machines(ring, await enter(aiohttp.ClientSession()), urls)
         await machines.add(*(f"{region}-{number}" for region in regions for number in (1, 2)))
         await machines.start(*ring.agents)
@@ -134,9 +136,31 @@ async def test_single_region_certifies_and_remembers_its_machines(tmp_path):
         machines.ring.kill("eu-2")
         await machines.ring.stop("eu-1")
         await machines.start("eu-1")
+        _, status = await machines.ask("eu-1", "GET", "/v1/ring?shard=0")
+        assert status["identity"]["unread"] == []
 
-        async def awaited_seeds():
-            _, status = await machines.ask("eu-1", "GET", "/v1/ring?shard=0")
-            return status["identity"]["unread"]
 
-        assert await awaited_seeds() == []
+async def test_split_names_the_shards_of_each_machine(tmp_path):
+    async with divided_regions(tmp_path, "eu") as machines:
+        ring = machines.ring
+        entries = [{"member": member, "add": 1} for member in members(0, 20) + members(1, 20)]
+        await machines.succeeds("eu-1", "POST", f"{BOARD}/entries", {"entries": entries})
+        await asyncio.gather(*map(ring.stop, ring.agents))
+        for name, wrong, right in (("eu-1", "0", "0,2"), ("eu-2", "2-3", "1,3")):
+            split = ("ring", "split", "--config", ring[name].config)
+            ring.change(name, "ring", "shards", 4)
+            ring.change(name, "agent", "run", wrong)
+            assert f'run = "{right}"' in await Cli().fails(*split)
+            assert not [*ring[name].data_dir.glob("*-of-4")]
+            ring.change(name, "agent", "run", right)
+            await Cli().says(*split)
+
+        async def reasons():
+            with suppress(aiohttp.ClientError):
+                _, readiness = await machines.ask("eu-1", "GET", "/readyz?shard=all&for=ranks")
+                return readiness["reasons"]
+
+        first = asyncio.create_task(machines.start("eu-1"))
+        await eventually(reasons, equals=[f"ranks: shard {n} is not in Redis" for n in (1, 3)])
+        await asyncio.gather(first, machines.start("eu-2"))
+        await machines.succeeds("eu-2", "GET", f"{BOARD}/entries?max_lag_ms=60000", total=40)
