@@ -26,6 +26,7 @@ SEASON = "season:s"
 SEASON_MS = 1_500
 EVERY_S = 0.7
 CONTESTS_MAX = 500  # a longer run spreads them out, because every restart projects all boards
+OUTAGE_NUMBER = 10 * CONTESTS_MAX  # above the numbers of the contests during the faults
 LEAD_S = (0.0, 3.0)  # from the definition to the start
 ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that of certification
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
@@ -40,7 +41,7 @@ class Contests:
     """Starts contests, plays them, and records every final standings that an agent serves.
 
     Args:
-        urls: the URLs of each agent's shards.
+        urls: the URLs of each region's shards.
     """
 
     def __init__(self, ledger: Ledger, urls: Mapping[str, list[str]], seed: int) -> None:
@@ -60,6 +61,37 @@ class Contests:
                 group.create_task(self._play_one(session, number))
                 number += 1
                 await asyncio.sleep(max(EVERY_S, seconds / CONTESTS_MAX))
+
+    async def play_outage(self, absent: str) -> None:
+        """Play a contest while a region is partitioned, until the others certify it by deadline.
+
+        On a slow machine a season can end before an entry arrives; another one follows then.
+        """
+        chance = Random(f"{self._seed} outage")
+        present = [region for region in self._urls if region != absent]
+        async with _session() as session:
+            while True:
+                number = OUTAGE_NUMBER + len(self.all)
+                contest = replace(_draw(number, chance), has_deadline=True)
+                self.all.append(contest)
+                for urls in self._urls.values():
+                    url = f"{urls[0]}/v1/boards/{contest.spec.name}"
+                    await request(session, "PUT", url, _definition(contest.spec, contest))
+                await asyncio.gather(
+                    *(
+                        self._enter(session, contest, f"p{number}-{index}", region, chance)
+                        for index, region in enumerate([*self._urls] * 2)
+                    )
+                )
+                self._closed.append(contest)
+                entries = contest.entries.values()
+                if any(each.outcome is Outcome.OK and each.agent != absent for each in entries):
+                    break
+            for region in present:
+                url, served = self._urls[region][0], None
+                while served is None or not served.absent:
+                    await asyncio.sleep(FEED_S)
+                    served = await _read(session, contest, region, url, "")
 
     async def _play_one(self, session: aiohttp.ClientSession, number: int) -> None:
         chance, agents = Random(f"{self._seed} contest {number}"), list(self._urls)

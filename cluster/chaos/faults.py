@@ -14,6 +14,7 @@ from pathlib import Path
 from agent.config import AgentSection
 from cluster.chaos import disks
 from cluster.chaos.boards import BOARDS, COUNTERS
+from cluster.chaos.layout import Layout, region_of
 from cluster.chaos.ledger import Ledger
 from cluster.chaos.plan import DAY_MS, PARTS, Fault, Step
 from cluster.chaos.ranks import RankServer, RankServerError
@@ -52,17 +53,19 @@ class Injector:
     def __init__(
         self,
         ring: LocalRing,
+        layout: Layout,
         servers: Mapping[str, RankServer],
         ledger: Ledger,
         copies: Path,
     ) -> None:
         self._ring = ring
+        self._layout = layout
         self._servers = servers
         self._ledger = ledger
         self._copies = copies
         self._parts: dict[tuple[str, str], asyncio.Lock] = {}
         self._one_disk = asyncio.Lock()  # two disks that go back at once would hide what is lost
-        self._cut: dict[str, int] = {}  # by agent, how many of its shards are partitioned
+        self._cut: dict[str, int] = {}  # by region, how many of its shards are partitioned
         self.struck: dict[Fault, int] = {}
         self.idle: dict[Fault, int] = {}
         self.now: list[str] = []
@@ -105,7 +108,7 @@ class Injector:
                 say(f"{step} (skipped: time is up)")
                 return
             say(str(step))
-            name = f"{step.fault} {step.agent}"
+            name = f"{step.fault} {step.part[0]}"
             self.now.append(name)
             try:
                 happened = await make[step.fault](step)
@@ -118,31 +121,31 @@ class Injector:
                 self.now.remove(name)
 
     async def _cut_off(self, step: Step) -> bool:
-        return await self._partition(step.agent, self._ring[step.agent].shards, step.seconds)
+        return await self._partition(region_of(step.agent), self._layout.shards, step.seconds)
 
     async def _stagger(self, step: Step) -> bool:
-        """Partition an agent, then reconnect its shards one at a time, from last to first."""
-        shards = self._ring[step.agent].shards
+        """Partition a region, then reconnect its shards one at a time, from last to first."""
+        shards = self._layout.shards
         effects = [
-            await self._partition(step.agent, count, step.seconds / shards)
+            await self._partition(region_of(step.agent), count, step.seconds / shards)
             for count in range(shards, 0, -1)
         ]
         return all(effects)
 
-    async def _partition(self, agent: str, shards: int, seconds: float) -> bool:
-        """Partition an agent's first shards; returns whether a connection was rejected."""
+    async def _partition(self, region: str, shards: int, seconds: float) -> bool:
+        """Partition a region's first shards; returns whether a connection was rejected."""
         before = self._ring.refused[0]
-        self._cut[agent] = shards
-        self._ring.cut_off(agent, shards=shards)
+        self._cut[region] = shards
+        self._ring.cut_off(*self._layout.agents_in(region), shards=shards)
         try:
             await asyncio.sleep(seconds)
             await _until(lambda: self._ring.refused[0] > before)
             return self._ring.refused[0] > before
         finally:
-            del self._cut[agent]
+            del self._cut[region]
             self._ring.heal()
             for name, count in self._cut.items():  # others are still partitioned
-                self._ring.cut_off(name, shards=count)
+                self._ring.cut_off(*self._layout.agents_in(name), shards=count)
 
     async def _start(self, agent: str) -> None:
         """Start an agent. Each Redis fault restarts its rebuild, so a slow start defers them."""
@@ -150,7 +153,8 @@ class Injector:
         try:
             await asyncio.wait([start], timeout=SLOW_START_S)
             if not start.done():
-                async with self._parts.setdefault((agent, PARTS[Fault.REDIS]), asyncio.Lock()):
+                redis = region_of(agent), PARTS[Fault.REDIS]
+                async with self._parts.setdefault(redis, asyncio.Lock()):
                     await asyncio.wait([start])
             await start
         finally:
@@ -226,9 +230,13 @@ class Injector:
         await self._start(step.agent)
         return True
 
+    def _other_replicas(self, agent: LocalAgent) -> list[LocalAgent]:
+        names = self._layout.replicas_of(agent.name)
+        return [self._ring[name] for name in names if name != agent.name]
+
     async def _others_know(self, agent: LocalAgent) -> bool:
         """Wait until another disk has the boards; without them no client could write."""
-        others = [other for other in self._ring.agents.values() if other is not agent]
+        others = self._other_replicas(agent)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EVIDENCE_S
         while loop.time() < deadline_s:
@@ -241,16 +249,18 @@ class Injector:
     async def _note_loss(self, agent: LocalAgent, kept: disks.Cells) -> None:
         """Record which cells only this disk has, before they are taken away."""
         now_s = asyncio.get_running_loop().time()  # what is sent from now on is on no disk yet
-        others = [other for other in self._ring.agents.values() if other is not agent]
+        others = self._other_replicas(agent)
         gone = await asyncio.to_thread(disks.cells_of, agent)
         held = [await asyncio.to_thread(disks.cells_of, other) for other in others]
-        self._ledger.disk_changed(disks.loss_of(agent.name, now_s, gone, [kept, *held]))
+        self._ledger.disk_changed(disks.loss_of(region_of(agent.name), now_s, gone, [kept, *held]))
         await self.check_claims(f"before {agent.name}'s disk is changed")
 
     async def check_claims(self, when: str) -> None:
         """Record a problem if an agent claims writes that it does not have."""
-        agents = list(self._ring.agents.values())
-        false = await asyncio.to_thread(disks.false_claims, agents)
+        false = []
+        for name in self._layout.agents_in(self._layout.regions[0]):
+            replicas = [self._ring[each] for each in self._layout.replicas_of(name)]
+            false += await asyncio.to_thread(disks.false_claims, replicas)
         self.problems += (
             [f"{when}, {len(false)} claimed writes are missing: {false[0]}"] if false else []
         )
@@ -278,13 +288,13 @@ class Injector:
         await self._start(agent)
 
     async def _fill_disk(self, step: Step) -> bool:
-        agent = self._ring[step.agent]
-        before = self._ledger.not_ok.get(step.agent, 0)
+        agent, region = self._ring[step.agent], region_of(step.agent)
+        before = self._ledger.not_ok.get(region, 0)
         self._ring.limit_files(step.agent, FILE_BYTES)
         try:
             await asyncio.sleep(step.seconds)
-            await _until(lambda: self._ledger.not_ok.get(step.agent, 0) > before)
-            return self._ledger.not_ok.get(step.agent, 0) > before
+            await _until(lambda: self._ledger.not_ok.get(region, 0) > before)
+            return self._ledger.not_ok.get(region, 0) > before
         finally:
             self._ring.limit_files(step.agent, None)
             if agent.process is not None and agent.process.returncode is not None:
@@ -292,13 +302,13 @@ class Injector:
                 agent.process = None
 
     async def _flush(self, step: Step) -> bool:
-        return await self._servers[step.agent].flush() > 0
+        return await self._servers[region_of(step.agent)].flush() > 0
 
     async def _kill_redis(self, step: Step) -> bool:
-        return await self._servers[step.agent].kill(step.seconds)
+        return await self._servers[region_of(step.agent)].kill(step.seconds)
 
     async def _fail_over(self, step: Step) -> bool:
-        return await self._servers[step.agent].fail_over(step.seconds)
+        return await self._servers[region_of(step.agent)].fail_over(step.seconds)
 
 
 def _is_stopped(pid: int) -> bool:

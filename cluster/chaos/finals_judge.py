@@ -3,7 +3,7 @@
 A *contest* is a board with one short season, in which each member has one entry. Its final
 standings must contain every acknowledged entry, may contain indefinite ones, and must be ranked as
 the board was defined when they were played. A deadline excuses only the entries that were sent to
-the agents it left out, and those must be a minority.
+the regions of the agents it left out, and those must be a minority.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from cluster.chaos.layout import region_of
 from cluster.chaos.ledger import Loss, Outcome
 from cluster.expected import BoardSpec, ranked
 from cluster.expected_windows import Window
@@ -97,7 +98,8 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
         yield f"without {list(served.absent)}, although it has no deadline"
     if served.absent and served.agreed < MAJORITY_MIN:
         yield f"certified by a MINORITY, without {list(served.absent)}"
-    excused = {name for name, entry in contest.entries.items() if entry.agent in served.absent}
+    absent = {region_of(agent) for agent in served.absent}
+    excused = {name for name, entry in contest.entries.items() if entry.agent in absent}
     if missing := _required(contest, losses) - excused - members:
         yield f"INCOMPLETE: {len(members)} members, without {sorted(missing)}"
     entries = [(name, contest.entries[name].score, contest.entries[name].at_ms) for name in members]

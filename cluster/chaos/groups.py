@@ -114,7 +114,7 @@ def _possible_groups(moves: Collection[Move]) -> list[list[str]]:
 
 
 async def _pages(agent: LocalAgent) -> dict[str, Rows]:
-    url, pages = f"{agent.url}/v1/boards/{GROUPED.name}", {}
+    url, pages = f"{agent.first_url}/v1/boards/{GROUPED.name}", {}
     async with aiohttp.ClientSession() as session:
         groups = [
             each["group"]

@@ -13,6 +13,7 @@ import aiohttp
 from cluster.chaos.boards import BEST_OF, CORRECTED
 from cluster.chaos.clients import REQUEST_S, entry_outcome, request
 from cluster.chaos.histories import Action, History, Operation, entry_amount
+from cluster.chaos.layout import Layout
 from cluster.chaos.ledger import Ledger, Outcome
 
 OPERATIONS = (3, 6)  # per history; the oracle's work is exponential in this
@@ -31,14 +32,21 @@ class Operator:
     """Plays one history after another, each on a new member.
 
     Args:
-        urls: the URL of each agent.
+        urls: a URL in each region.
         at_ms: the date of a history's first operation.
     """
 
     def __init__(
-        self, ledger: Ledger, urls: Mapping[str, str], number: int, seed: int, at_ms: int
+        self,
+        ledger: Ledger,
+        layout: Layout,
+        urls: Mapping[str, str],
+        number: int,
+        seed: int,
+        at_ms: int,
     ) -> None:
         self._ledger = ledger
+        self._layout = layout
         self._urls = urls
         self._number = number
         self._at_ms = at_ms
@@ -115,7 +123,8 @@ class Operator:
             case Action.RETRACT:
                 return "DELETE", f"{base}/results/{member}/{number}", None
             case Action.DISCOUNT:
-                body = {"board": history.board, "member": member, "agent": operation.target}
+                agent = self._layout.agent_storing(operation.target, member)
+                body = {"board": history.board, "member": member, "agent": agent}
                 return "POST", "/v1/ring/discount", body
 
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
 
+from cluster.chaos.layout import region_of
+
 FIRST_S = 1.0  # writes go on undisturbed for so long
 GAP_S = 1.2  # the mean time between two faults
 REST_S = 0.8  # the time between two faults of the same part
@@ -43,7 +45,7 @@ PARTS = {
     Fault.REDIS: "redis",
     Fault.FAILOVER: "redis",
 }
-"""The part of an agent that a fault affects, if not its process. One fault a part at a time."""
+"""The part of a region that a fault affects, if not an agent's process. One at a time per part."""
 
 LASTS_S = {
     Fault.CUT: (0.5, 8.0),  # after five seconds, the others certify by deadline
@@ -80,11 +82,15 @@ class Step:
 
     @property
     def part(self) -> tuple[str, str]:
-        """The part of an agent that the fault affects."""
-        return self.agent, PARTS.get(self.fault, "process")
+        """The agent or region that the fault affects, and which part of it."""
+        return _part(self.fault, self.agent)
 
     def __str__(self) -> str:
-        return f"{self.at_s:.1f} s: {self.fault} {self.agent} for {self.seconds:.1f} s"
+        return f"{self.at_s:.1f} s: {self.fault} {self.part[0]} for {self.seconds:.1f} s"
+
+
+def _part(fault: Fault, agent: str) -> tuple[str, str]:
+    return (region_of(agent), PARTS[fault]) if fault in PARTS else (agent, "process")
 
 
 def draw(seed: int, seconds: float, agents: Sequence[str], faults: Sequence[Fault]) -> list[Step]:
@@ -105,7 +111,7 @@ def draw(seed: int, seconds: float, agents: Sequence[str], faults: Sequence[Faul
         low, high = LASTS_S[fault]
         step = Step(at_s, fault, chance.choice(list(agents)), chance.uniform(low, high), 0.0)
         # If the drawn agent has a fault already, another one is used, or the fault comes later.
-        waits = {name: busy.get((name, step.part[1]), 0.0) for name in free_at}
+        waits = {name: busy.get(_part(fault, name), 0.0) for name in free_at}
         agent = step.agent if waits[step.agent] <= at_s else min(waits, key=lambda n: waits[n])
         at_s = max(at_s, waits[agent])
         step = Step(round(at_s, 3), fault, agent, round(step.seconds, 3), chance.random())

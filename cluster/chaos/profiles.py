@@ -77,7 +77,7 @@ class Renames:
 
 async def _listed(agent: LocalAgent) -> dict[str, str]:
     async with aiohttp.ClientSession() as session:
-        rows = await all_items(session, f"{agent.url}/v1/profiles", "profiles")
+        rows = await all_items(session, f"{agent.first_url}/v1/profiles", "profiles")
     return {row["member"]: row["name"] for row in rows}
 
 

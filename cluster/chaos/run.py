@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 from typing import Any
 
 import aiohttp
@@ -23,6 +24,7 @@ from cluster.chaos.finals_judge import Contest, unsettled_final, wrong_finals
 from cluster.chaos.groups import GROUPED, Moves
 from cluster.chaos.histories import History
 from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
+from cluster.chaos.layout import Layout, region_of
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
@@ -37,6 +39,8 @@ from cluster.local_ring.ring import LocalRing, RingError
 
 CONVERGE_S = 90.0
 CERTIFY_S = 30.0  # after convergence
+OUTAGE_S = 60.0  # for a majority to certify by deadline
+MAJORITY_REGIONS_MIN = 3
 SHARDS = 2
 UNREADABLE = (aiohttp.ClientError, RedisError, TimeoutError, LookupError, ValueError)
 CLIENTS = 2  # of each region
@@ -57,8 +61,9 @@ class Options:
     """The parameters of a run.
 
     seconds: how long faults are injected, without the start and the check.
-    folder: keeps the ring's files and logs; else they are temporary.
+    folder: keeps the ring's files and logs; else a temporary one does if the run fails.
     clients: writers of each region.
+    machines: of each region, which divide its shards.
     """
 
     seed: int
@@ -68,6 +73,7 @@ class Options:
     folder: Path | None = None
     clients: int = CLIENTS
     shards: int = SHARDS
+    machines: int = 1
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -75,12 +81,18 @@ class Options:
         return NAMES[: self.regions]
 
     @property
+    def layout(self) -> Layout:
+        """The agents of each region."""
+        return Layout(self.names, self.shards, self.machines)
+
+    @property
     def command(self) -> str:
         """The command that runs the same plan."""
         chosen = "" if set(self.faults) == set(Fault) else f" --faults {','.join(self.faults)}"
+        machines = "" if self.machines == 1 else f" --machines {self.machines}"
         return (
             f"tallyring chaos --seed {self.seed} --seconds {self.seconds:g}"
-            f" --regions {self.regions} --shards {self.shards}{chosen}"
+            f" --regions {self.regions} --shards {self.shards}{machines}{chosen}"
         )
 
 
@@ -89,9 +101,11 @@ class Report:
     """The result of a run.
 
     at_ms: the date of all dated entries outside contests: yesterday, so that no clock precedes it.
+    folder: the ring's files and logs; None if they were deleted.
     """
 
     options: Options
+    folder: Path | None = None
     plan: list[Step] = field(default_factory=list)
     ledger: Ledger = field(default_factory=Ledger)
     at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
@@ -163,19 +177,41 @@ async def run(
         RingError, RankServerError, TimeoutError, aiohttp.ClientError: the ring could not be
             started or could not be looked at.
     """
-    report = Report(options)
-    report.plan = draw(options.seed, options.seconds, options.names, options.faults)
+    folder = options.folder or Path(mkdtemp(prefix="tallyring-chaos-"))
+    report, has_failed = Report(options, folder), False
+    try:
+        await _run(report, folder, say, watch)
+        has_failed = not report.right
+    except Exception:
+        has_failed = True
+        say(f"the agents' files and logs are in {folder}")
+        raise
+    finally:
+        if not (has_failed or options.folder):
+            await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+            report.folder = None
+    return report
+
+
+async def _run(
+    report: Report, folder: Path, say: Callable[[str], None], watch: Callable[[RunProgress], None]
+) -> None:
+    options, layout = report.options, report.options.layout
+    report.plan = draw(options.seed, options.seconds, layout.agents, options.faults)
     watched = RunProgress(options.seconds, report.ledger)
     watch(watched)
     began_s = time.monotonic()
     async with AsyncExitStack() as parts:
-        ring, servers = await _started(options, parts)
+        ring, servers = await _started(layout, folder, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
         await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
-        injector = Injector(ring, servers, report.ledger, ring.folder.with_name("copies"))
+        injector = Injector(ring, layout, servers, report.ledger, folder / "copies")
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
-        urls = {name: agent.urls for name, agent in ring.agents.items()}
+        urls = {
+            region: [url for name in layout.agents_in(region) for url in ring[name].urls]
+            for region in layout.regions
+        }
         contests = Contests(report.ledger, urls, options.seed)
         report.contests = contests.all
         async with contests.watching():
@@ -183,37 +219,47 @@ async def run(
             watched.phase = "healing"
             say("all faults have ended; waiting for the regions to converge")
             report.struck, report.idle = injector.struck, injector.idle
-            report.problems += injector.problems
             await _revive(ring, report)
             await _judge(ring, report)
+            if report.converged_s is not None and options.regions >= MAJORITY_REGIONS_MIN:
+                watched.phase = "certifying by deadline"
+                await _certify_by_deadline(ring, contests, report, say)
         await _judge_finals(contests, report)
         if report.converged_s is not None:
             report.problems += await report.renames.judge(report.ledger, ring.agents.values())
             report.problems += await report.moves.judge(report.ledger, ring.agents.values())
-        false = await asyncio.to_thread(disks.false_claims, ring.agents.values())
-        report.problems += [f"{len(false)} claimed writes are missing: {false[0]}"] if false else []
+        await injector.check_claims("at the end")
+        report.problems[:0] = injector.problems
+    report.problems += [
+        f"the log of {name} shows a traceback: {agent.log}"
+        for name, agent in ring.agents.items()
+        if "Traceback (most recent call last)" in agent.log.read_text(errors="replace")
+    ]
     report.seconds = time.monotonic() - began_s
-    return report
 
 
 async def _started(
-    options: Options, parts: AsyncExitStack
+    layout: Layout, folder: Path, parts: AsyncExitStack
 ) -> tuple[LocalRing, dict[str, RankServer]]:
-    """Start a ring in which each region has a Redis that can fail."""
-    folder = options.folder
-    if folder is None:
-        folder = Path(parts.enter_context(TemporaryDirectory(prefix="tallyring-chaos-")))
-    settings = SETTINGS | {"ring": {"shards": options.shards}}
-    ring = LocalRing(options.names, folder=folder / "ring", links=True, settings=settings)
-    servers = {name: RankServer(folder / "redis" / name) for name in options.names}
-    for name, server in servers.items():
+    """Start a ring in which every machine is a seed, and each region has a Redis that can fail."""
+    servers = {region: RankServer(folder / "redis" / region) for region in layout.regions}
+    for server in servers.values():
         parts.push_async_callback(server.stop)
         await server.start()
-        ring.use_redis(name, server.url)
+    settings = SETTINGS | {"ring": {"shards": layout.shards}}
+    ring = LocalRing((), folder=folder / "ring", links=True, settings=settings)
     await parts.enter_async_context(ring)
-    for name in options.names:  # an agent that is wiped must know that it has peers
-        seeds = [agent.advertise for agent in ring.agents.values() if agent.name != name]
-        ring.change(name, "ring", "seeds", seeds)
+    for name in layout.agents:
+        ring.use_redis(name, servers[region_of(name)].url)
+        await ring.add(name, start=False)
+    for name in layout.agents:
+        ring.change(name, "ring", "seeds", [agent.advertise for agent in ring.agents.values()])
+        if layout.machines > 1:
+            region = region_of(name)
+            ring.change(name, "agent", "region", region)
+            ring.change(name, "agent", "run", ",".join(map(str, layout.shards_of(name))))
+            ring.change(name, "ring", "machines", [ring[n].url for n in layout.agents_in(region)])
+    await asyncio.gather(*map(ring.start, layout.agents))
     return ring, servers
 
 
@@ -225,10 +271,15 @@ async def _strike(
     say: Callable[[str], None],
 ) -> None:
     """Write and read at every agent while the plan's faults are injected."""
-    options, ended = report.options, False
-    urls = {name: agent.url for name, agent in ring.agents.items()}
+    options, layout, ended = report.options, report.options.layout, False
+
+    def urls(number: int) -> dict[str, str]:
+        """One machine of each region; workloads with different numbers use different ones."""
+        index = number % layout.machines
+        return {name: ring[layout.agents_in(name)[index]].first_url for name in layout.regions}
+
     operators = [
-        Operator(report.ledger, urls, number, options.seed, report.at_ms)
+        Operator(report.ledger, layout, urls(number), number, options.seed, report.at_ms)
         for number in range(options.regions)
     ]
 
@@ -237,15 +288,17 @@ async def _strike(
 
     began_s = time.monotonic()
     async with asyncio.TaskGroup() as group:
-        for agent in ring.agents.values():
-            for number in range(options.clients):
-                client = Client(report.ledger, agent.name, agent.url, number, options.seed)
+        for number in range(options.clients):
+            for region, url in urls(number).items():
+                client = Client(report.ledger, region, url, number, options.seed)
                 group.create_task(client.run(until))
-            group.create_task(read_on(report.ledger, agent.name, agent.url, options.seed, until))
+        for number in range(layout.machines):
+            for region, url in urls(number).items():
+                group.create_task(read_on(report.ledger, region, url, options.seed, until))
         for operator in operators:
             group.create_task(operator.run(until))
-        group.create_task(report.renames.run(report.ledger, urls, options.seed, until))
-        group.create_task(report.moves.run(report.ledger, urls, options.seed, until))
+        group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
+        group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
@@ -270,8 +323,6 @@ async def _revive(ring: LocalRing, report: Report) -> None:
                 await ring.start(name)
             except RingError as error:
                 report.problems.append(str(error))
-        if "Traceback (most recent call last)" in agent.log.read_text(errors="replace"):
-            report.problems.append(f"the log of {name} shows a traceback: {agent.log}")
 
 
 async def _judge(ring: LocalRing, report: Report) -> None:
@@ -303,15 +354,36 @@ async def _judge(ring: LocalRing, report: Report) -> None:
     if not values:
         report.problems.append("no region shows all boards: totals were not verified")
         return
-    cells = disks.majors_of(await asyncio.to_thread(disks.cells_of, judged))
+    cells: disks.Majors = {}
+    for name in report.options.layout.agents_in(region_of(judged.name)):
+        cells |= disks.majors_of(await asyncio.to_thread(disks.cells_of, ring[name]))
     incs = {
         await asyncio.to_thread(disks.incarnation_on, agent, shard)
         for agent in agents
-        for shard in range(agent.shards)
+        for shard in range(len(agent.databases))
     }
     report.judgement = await asyncio.to_thread(
         judge, report.ledger, values, cells, incs, report.histories
     )
+
+
+async def _certify_by_deadline(
+    ring: LocalRing, contests: Contests, report: Report, say: Callable[[str], None]
+) -> None:
+    """Partition one region until the others have certified a window without it."""
+    layout = report.options.layout
+    absent = layout.regions[report.options.seed % len(layout.regions)]
+    say(f"partitioning {absent} until the other regions certify a window by deadline")
+    ring.cut_off(*layout.agents_in(absent))
+    try:
+        async with asyncio.timeout(OUTAGE_S):
+            await contests.play_outage(absent)
+    except TimeoutError:
+        report.problems.append(
+            f"no window was certified by deadline within {OUTAGE_S:.0f} s without {absent}"
+        )
+    finally:
+        ring.heal()
 
 
 async def _judge_finals(contests: Contests, report: Report) -> None:
@@ -336,11 +408,14 @@ async def _judge_finals(contests: Contests, report: Report) -> None:
 async def _unsettled(session: aiohttp.ClientSession, agents: list[LocalAgent]) -> str:
     """Say which agent is not ready or behind; empty when none is."""
     for agent in agents:
-        for shard, url in enumerate(agent.urls):
+        for url in agent.urls:
+            shard = int(url.rpartition(":")[2]) - agent.port
             async with session.get(f"{url}/readyz?for=ranks") as response:
                 if response.status != 200:
                     return f"{agent.name} is not ready: {(await response.json())['reasons']}"
             status = await _get(session, f"{url}/v1/ring?shard={shard}")
+            if not status["identity"]["complete"]:
+                return f"{agent.name} has not caught up in shard {shard}: {status['identity']}"
             for member in status["members"]:
                 contact = member["contact"]
                 behind = contact is None or contact["rows_behind"] != 0
@@ -360,7 +435,7 @@ async def _scores(
     scores: dict[tuple[str, str], int] = {}
     for board, spec in BOARDS.items():
         (window,) = windows_at(spec.windows, at_ms)
-        first = f"{agent.url}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
+        first = f"{agent.first_url}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
         url: str | None = first
         while url is not None:
             page = await _get(session, url)
@@ -424,6 +499,8 @@ def document(report: Report) -> dict[str, Any]:
         "seed": report.options.seed,
         "regions": list(report.options.names),
         "shards": report.options.shards,
+        "machines": report.options.machines,
+        "folder": report.folder and str(report.folder),
         "seconds": round(report.seconds, 1),
         "faults": {str(fault): count for fault, count in sorted(report.struck.items())},
         "faults_without_effect": {str(f): count for f, count in sorted(report.idle.items())},

@@ -198,7 +198,7 @@ class _RegionCheck:
         verdict = Verdict()
         expected = self._expectation.places(spec.name, window)
         where = f"{spec.name} {window.id}"
-        base = f"{self._region.url}/v1/boards/{quote(spec.name, safe='')}/entries"
+        base = f"{self._region.first_url}/v1/boards/{quote(spec.name, safe='')}/entries"
         of = f"window={quote(window.id)}"
         seen: list[Place] = []
         start = "offset=0"
@@ -237,7 +237,7 @@ class _RegionCheck:
     async def gone(self, board: str, windows: Sequence[Window]) -> Verdict:
         """Check that expired windows are no longer shown."""
         verdict = Verdict()
-        base = f"{self._region.url}/v1/boards/{quote(board, safe='')}/entries"
+        base = f"{self._region.first_url}/v1/boards/{quote(board, safe='')}/entries"
         for window in windows[::GONE_EVERY]:
             verdict.compared += 1
             async with self._session.get(f"{base}?window={quote(window.id)}") as response:
@@ -265,7 +265,7 @@ class _RegionCheck:
         verdict, expected = Verdict(), self._expectation.counters
         seen: dict[str, int | None] = {}
         for name in expected:
-            url = f"{self._region.url}/v1/counters/{quote(name, safe='')}"
+            url = f"{self._region.first_url}/v1/counters/{quote(name, safe='')}"
             seen[name] = (await fetch(self._session, url))["value"]
         compare_counters(f"{self._region.name} api", expected, seen, verdict)
         names = list(expected)

@@ -35,12 +35,20 @@ REGIONS_MAX = 8
     type=click.Choice(["1", "2", "4", "8"]),
     help="Number of shards per region.",
 )
+@click.option(
+    "--machines",
+    default="1",
+    show_default=True,
+    type=click.Choice(["1", "2", "4"]),
+    help="Number of machines per region, which divide its shards.",
+)
 @click.option("--faults", "chosen", help="Comma-separated faults to inject. Default: all.")
 @click.option(
     "--keep",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Keep the agents' files and logs in this empty folder.",
+    help="Keep the agents' files and logs in this empty folder. Default: a temporary folder,"
+    " which is kept only if the run fails.",
 )
 @click.option(
     "--json", "as_json", is_flag=True, help="Print JSON, with progress on standard error."
@@ -50,6 +58,7 @@ def chaos(
     seconds: float,
     regions: int,
     shards: str,
+    machines: str,
     chosen: str | None,
     folder: Path | None,
     as_json: bool,
@@ -57,8 +66,9 @@ def chaos(
     """Inject faults into a local ring under continuous writes, then verify every total.
 
     Exits with 0 only if no acknowledged write was lost or counted twice, all final standings that
-    were served were right, and every agent recovered.
+    were served were right, and every agent recovered. With three or more regions, a majority must
+    also certify a window by deadline.
     """
     from cluster.commands.chaos_run import run_chaos
 
-    run_chaos(seed, seconds, regions, int(shards), chosen, folder, as_json=as_json)
+    run_chaos(seed, seconds, regions, int(shards), int(machines), chosen, folder, as_json=as_json)

@@ -34,6 +34,7 @@ def run_chaos(
     seconds: float,
     regions: int,
     shards: int,
+    machines: int,
     chosen: str | None,
     folder: Path | None,
     *,
@@ -42,17 +43,19 @@ def run_chaos(
     """Run `tallyring chaos` with its options, and exit: 0 only if everything was right."""
     if folder is not None and folder.exists() and any(folder.iterdir()):
         raise CommandError(f"--keep: {folder} is not empty")
+    if machines > shards:
+        raise CommandError(f"--machines: {machines} exceeds the number of shards, {shards}")
     seed = SystemRandom().randrange(SEEDS) if seed is None else seed
-    options = Options(seed, seconds, regions, _faults(chosen), folder, shards=shards)
+    options = Options(
+        seed, seconds, regions, _faults(chosen), folder, shards=shards, machines=machines
+    )
     console = Console(stderr=as_json)
     try:
         report = _run(options, console)
     except (RingError, RankServerError, aiohttp.ClientError, RedisError) as error:
         raise CommandError(str(error)) from None
     except TimeoutError:
-        raise CommandError(
-            "timed out waiting for the ring; check the agent logs (--keep FOLDER)"
-        ) from None
+        raise CommandError("timed out waiting for the ring; check the agent logs") from None
     except asyncio.CancelledError:
         raise CommandError("stopped by SIGTERM") from None
     if as_json:
@@ -168,4 +171,5 @@ def show(report: Report, console: Console) -> None:
     if report.right:
         console.print("PASSED", style="green")
     else:
-        console.print("FAILED (--keep FOLDER keeps the agents' files and logs)", style="red")
+        failure = f"FAILED; the agents' files and logs are in {report.folder}"
+        console.print(failure, style="red", markup=False, highlight=False, soft_wrap=True)

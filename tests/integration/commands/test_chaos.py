@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import tempfile
+
 import pytest
 
+from cluster.chaos import run as chaos_run
 from cluster.chaos.faults import available
 from cluster.chaos.plan import Fault
-from cluster.chaos.run import Options, run
+from cluster.chaos.run import Options, document, run
+from cluster.local_ring.ring import RingError
 
 SEED, SECONDS = 28, 20.0
 
@@ -26,14 +30,37 @@ async def test_nothing_acknowledged_is_lost_or_doubled_under_chaos() -> None:
     assert planned == set(available())
     assert set(report.struck) | set(report.idle) == planned
     assert len(report.struck) > len(planned) - 3
+    assert document(report)["finals"]["by_deadline"] > 0
+    assert report.folder is None
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("production_deadlines")
-async def test_finals_are_whole_while_shards_reconnect_one_at_a_time() -> None:
-    options = Options(1, 15.0, 3, (Fault.STAGGER,), clients=1, shards=2)
+async def test_finals_are_whole_while_machines_are_replaced_and_shards_reconnect() -> None:
+    faults = (Fault.STAGGER, Fault.WIPE)
+    options = Options(1, 15.0, 3, faults, clients=1, shards=2, machines=2)
     report = await run(options)
     assert not report.findings, "\n".join([*report.findings, options.command])
     assert report.right
-    assert report.struck[Fault.STAGGER] > 0
-    assert any(contest.served for contest in report.contests)
+    assert report.struck.keys() == set(faults)
+    assert document(report)["finals"]["by_deadline"] > 0
+
+
+@pytest.mark.parametrize("raises", [False, True])
+async def test_failed_run_keeps_its_logs(tmp_path, monkeypatch, raises):
+    async def fail(report, folder, *_):
+        (folder / "agent.log").write_text("evidence")
+        report.problems.append("something is wrong")
+        if raises:
+            raise RingError("an agent did not start")
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(chaos_run, "_run", fail)
+    said = []
+    if raises:
+        with pytest.raises(RingError):
+            await run(Options(1, 5.0), said.append)
+    else:
+        said.append(document(await run(Options(1, 5.0)))["folder"])
+    (log,) = tmp_path.glob("*/agent.log")
+    assert str(log.parent) in said[-1]

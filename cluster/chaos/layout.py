@@ -1,0 +1,47 @@
+"""The machines of a chaos run. The ledger and the judges know only regions. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from agent.shards import shard_of
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Each region divides its shards evenly among its machines, with one agent on each."""
+
+    regions: tuple[str, ...]
+    shards: int
+    machines: int
+
+    @property
+    def agents(self) -> list[str]:
+        """The names of all agents."""
+        return [agent for region in self.regions for agent in self.agents_in(region)]
+
+    def agents_in(self, region: str) -> list[str]:
+        """The names of a region's agents, in the order of their shards."""
+        if self.machines == 1:
+            return [region]
+        return [f"{region}-{number + 1}" for number in range(self.machines)]
+
+    def shards_of(self, agent: str) -> range:
+        """The shards that an agent runs."""
+        count = self.shards // self.machines
+        first = self.agents_in(region_of(agent)).index(agent) * count
+        return range(first, first + count)
+
+    def replicas_of(self, agent: str) -> list[str]:
+        """The agents that run the same shards as an agent, including itself."""
+        return [other for other in self.agents if self.shards_of(other) == self.shards_of(agent)]
+
+    def agent_storing(self, region: str, member: str) -> str:
+        """The agent that runs a member's shard in a region."""
+        shard = shard_of(member.encode(), self.shards)
+        return self.agents_in(region)[shard * self.machines // self.shards]
+
+
+def region_of(agent: str) -> str:
+    """The region of an agent of a `Layout`."""
+    return agent.partition("-")[0]
