@@ -47,6 +47,7 @@ from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
 from agent.service.services import Services
+from agent.startup.joining import finish_joining
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.disk_room import missing_bytes
@@ -127,7 +128,7 @@ def assemble(
     queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting)
     queue.start()
     stack.push_async_callback(queue.stop)
-    peers = Peers(config, secrets, queue, readers, ring_clock)
+    peers = Peers(config, secrets, queue, readers, ring_clock, local_shards)
     projector = _build_projector(peers, rank_store, manual_clock)
     limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
     client = Client.for_agent(config, tracing)
@@ -174,7 +175,7 @@ def assemble(
         "writer": queue.watch,
         "readers": readers.watch,
         "samples": partial(take_samples, services),
-        "projector": projector.run,
+        "projector": partial(_project_once_joined, peers, projector),
         "rank_store": rank_store.run,
         "redis_scrubber": redis_scrubber.run,
         "gossip": gossip.run,
@@ -186,6 +187,7 @@ def assemble(
         "policy": services.policy.run,
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
+        "silent_shards": shards.silent.run,
         "rank_health": ranks.sets.health.run,
         "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes, disk_users),
         "flush": readers.flush_when_quiet,
@@ -198,6 +200,12 @@ def assemble(
 def _notify(listeners: Sequence[Callable[[Commit], None]], commit: Commit) -> None:
     for listener in listeners:
         listener(commit)
+
+
+async def _project_once_joined(peers: Peers, projector: Projector) -> None:
+    """A partial database must not replace the region's ranks, which other processes serve."""
+    await finish_joining(peers)
+    await projector.run()
 
 
 def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | None) -> Projector:

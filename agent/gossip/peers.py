@@ -46,6 +46,7 @@ from agent.store.token import read_token
 FIRST_NUMBER = 1_000_000  # of a call: above those that were made before this agent began
 DAMAGED_MAX = 10_000  # cells remembered; a scrub finds the others again
 VIEWS_MAX = 512  # processes remembered; each has proven the secret
+JOINING = "joining"  # the cause for which clients are rejected until `Peers.joined` is set
 
 
 class Peers:
@@ -57,6 +58,7 @@ class Peers:
         queue: where chunks are submitted and the newest state is found.
         readers: where snapshots are read.
         clock: the ring's clock, as this agent knows it.
+        local_shards: all shards of this machine.
     """
 
     def __init__(
@@ -66,8 +68,10 @@ class Peers:
         queue: CommitQueue,
         readers: Readers,
         clock: RingClock,
+        local_shards: Sequence[int] = (),
     ) -> None:
         self.config = config
+        self._local_shards = tuple(local_shards) if config.ring.shards > 1 else ()
         self.secrets = secrets
         self.queue = queue
         self.readers = readers
@@ -85,6 +89,8 @@ class Peers:
         self._restarts.check(config.name, [ms / 1_000 for ms in starts_ms])
         self.joining: dict[str, Joiner] = {}
         self.seeds = Seeds(config)
+        self.joined = asyncio.Event()  # see agent/startup/joining.py
+        self.joined.set()
         # By peer: the process that last reported its time zones, and those that differ here.
         self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
         # Whether cells are being dropped here: then the fingerprint of all says nothing.
@@ -109,10 +115,15 @@ class Peers:
         state = self.queue.state
         return Sender(state.agent, state.inc, state.log, state.boot)
 
+    def check_joined(self) -> None:
+        """Raise `busy` while this agent lacks the ring's data."""
+        if not self.joined.is_set():
+            self.queue.check_refusing(from_client=True)
+
     def announcement(self) -> Announce:
         """This agent's announcement to the ring."""
-        config = self.config
-        return Announce(config.agent.region, config.advertise, version("tallyring"))
+        region, url = self.config.agent.region, self.config.advertise
+        return Announce(region, url, version("tallyring"), shards=self._local_shards)
 
     def next_number(self) -> int:
         """Number a call: greater than all before."""
@@ -268,7 +279,7 @@ class Peers:
         """
         read = self.logs_read()
         names = [agent.name for agent in self.others() if agent.name not in read]
-        return names or sorted(self.seeds.unreached)
+        return names or sorted(self.seeds.unreached(self.state.ring))
 
     def awaited_seeds(self) -> list[str]:
         """The seeds that must respond before this agent certifies final standings."""
