@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sqlite3
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import closing
 from pathlib import Path
 
 import aiohttp
@@ -18,7 +16,6 @@ from agent.boards.final_rows import CHUNK_ROWS
 from agent.finals.export_lines import EndLine, read_line
 from agent.finals.signing import is_signed
 from agent.limits import EXPORTS_MAX
-from agent.store.lock import DATABASE
 from cluster.commands.final_export import ExportError, read_partial, verify
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,
@@ -35,6 +32,7 @@ from tests.integration.fixtures.api_finals_rig import (
     rows_of,
 )
 from tests.integration.fixtures.api_rig import Api
+from tests.integration.fixtures.finals_rig import edit_lists
 from tests.unit.documents import fences, page
 
 
@@ -157,9 +155,7 @@ async def test_an_export_goes_on_where_it_was_cut(api: Api, tmp_path: Path) -> N
 async def test_an_export_whose_rows_are_lost_ends_without_an_end(api: Api, tmp_path: Path) -> None:
     members = {f"m{number:05}": 1 for number in range(CHUNK_ROWS + 200)}
     await certified(api, **members)
-    with closing(sqlite3.connect(tmp_path / DATABASE)) as db:
-        db.execute("DELETE FROM final_chunks WHERE number = 1")
-        db.commit()
+    assert edit_lists(tmp_path, "DELETE FROM chunks WHERE number = 1") == 1
     with pytest.raises(aiohttp.ClientPayloadError):
         await raw_export(api)
     assert api.frontend.exports.held == 0

@@ -12,7 +12,6 @@ from agent.api.routes import ROUTES
 from agent.boards.final_rows import CHUNK_ROWS
 from agent.boards.finals import Certificate, versioned_key
 from agent.crdt.slot import Kind
-from agent.store.lock import DATABASE
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,
     CLOSED,
@@ -34,7 +33,7 @@ from tests.integration.fixtures.api_finals_rig import (
     set_clock,
 )
 from tests.integration.fixtures.api_rig import Answer, Api, merge, row_of
-from tests.integration.fixtures.file_damage import edit
+from tests.integration.fixtures.finals_rig import edit_lists
 from tests.waiting import eventually
 
 
@@ -294,8 +293,8 @@ async def test_what_an_operator_may_not_do(api: Api) -> None:
 async def test_rows_that_cannot_be_read_are_a_503(api: Api) -> None:
     await certified(api, **{f"m{number:05}": 1 for number in range(CHUNK_ROWS + 1)})
     assert (await api.call("PUT", "/v1/bans/m00001", {"reason": "cheats"})).status == 200
-    damage = "UPDATE final_chunks SET body = x'00' WHERE number = 0"
-    assert edit(Path(api.services.config.agent.data_dir) / DATABASE, damage) == 1
+    damage = "UPDATE chunks SET body = x'00' WHERE number = 0"
+    assert edit_lists(api.services.config.agent.data_dir, damage) == 1
     for damaged in (FINAL, LATE):
         answer = await api.get(damaged)
         assert (answer.status, answer.code) == (503, "busy")

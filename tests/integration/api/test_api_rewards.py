@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from agent.store.lock import DATABASE
 from cluster.commands.final_export import ExportError, verify
 from tests.integration.api.test_api_auth import TOKENS, call
 from tests.integration.fixtures.api_finals_rig import (
@@ -22,7 +21,7 @@ from tests.integration.fixtures.api_finals_rig import (
 )
 from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.file_damage import edit
+from tests.integration.fixtures.finals_rig import edit_lists
 from tests.integration.fixtures.rewards_rig import certified_cup
 from tests.waiting import eventually
 
@@ -33,18 +32,12 @@ async def api(tmp_path):
         yield running
 
 
-def index_entries(folder):
-    return edit(folder / DATABASE, "UPDATE final_index SET key = key")
-
-
-async def test_plain_board_is_indexed_by_its_first_lookup_and_has_no_new_fields(api, tmp_path):
+async def test_plain_board_has_lookups_and_no_new_fields(api):
     page = await certified(api, ann=3, bob=9)
     assert "rewards" not in page
     assert page["entries"][0].keys() == {"rank", "member", "score", "reached_at"}
-    assert index_entries(tmp_path) == 0
     ann = (await api.get(f"{FINAL}/ann")).body
     assert (ann["rank"], ann["total"], ann["score"], ann["band"]) == (2, 2, 3, None)
-    assert index_entries(tmp_path) > 0
     missing = await api.get(f"{FINAL}/cy")
     assert (missing.status, missing.code, missing.body["total"]) == (404, "not_ranked", 2)
 
@@ -52,22 +45,22 @@ async def test_plain_board_is_indexed_by_its_first_lookup_and_has_no_new_fields(
 @pytest.mark.parametrize(
     "damage",
     [
-        "UPDATE final_index SET body = substr(body, 1, length(body) - 1) WHERE key <> x''",
-        "UPDATE final_index SET body = 7",
-        "DELETE FROM final_index WHERE substr(key, 1, 1) = x'6d'",
+        "UPDATE entries SET body = substr(body, 1, length(body) - 1) WHERE key <> x'73'",
+        "UPDATE entries SET body = 7",
+        "DELETE FROM entries WHERE substr(key, 1, 1) = x'6d'",
     ],
 )
 async def test_corrupt_index_is_rebuilt(api, tmp_path, damage):
     await certified_cup(api)
     before = (await api.get(f"{FINAL}/cy?group=team")).body
     assert (before["rank"], before["band"]) == (2, "down")
-    assert edit(tmp_path / DATABASE, damage) > 0
+    assert edit_lists(tmp_path, damage) > 0
     assert (await api.get(f"{FINAL}/cy?group=team")).body == before
 
 
 async def test_corrupt_rows_are_never_reported_as_unranked(api, tmp_path):
     await certified(api, ann=3)
-    assert edit(tmp_path / DATABASE, "UPDATE final_chunks SET body = x'00'") == 1
+    assert edit_lists(tmp_path, "UPDATE chunks SET body = x'00'") == 1
     assert (await api.get(f"{FINAL}/ann")).code == "busy"
 
 

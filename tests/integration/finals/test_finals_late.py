@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from agent.boards.finals import Certificate
 from agent.crdt.slot import Kind
-from agent.errors import Unavailable
-from agent.finals.copies import Copies
+from agent.errors import StoreError
+from agent.finals.late import LateChanges
+from agent.finals.peer_calls import FinalCalls
 from agent.replica.board_changes import Reset
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.retention.due import look
-from agent.store.finals import held_late, held_of
-from agent.store.lock import DATABASE
-from tests.integration.fixtures.file_damage import edit
+from agent.store.final_list import Held
+from agent.store.finals import possibly_late
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     certified,
+    edit_lists,
+    late_rows,
     overridden,
     rows,
     scores,
@@ -40,15 +42,14 @@ async def test_a_region_that_comes_back_adopts_and_its_results_are_late(tmp_path
         await same_state(ring)
 
         def late(agent: Agent) -> bool:
-            its = agent.certifier.late_of(space_of(agent)).shown
-            return [(x.member, x.final_score, x.live_score) for x in its] == [(b"p", None, 5)]
+            return late_rows(agent) == [(b"p", None, 5)]
 
         await ring.all(late)
         assert ring.agents["c"].certifier.counts.fetched == 1
         await ring.agents["a"].do(SetBan(b"p", "cup", None, "cheat", "op"))
 
         def nobody(agent: Agent) -> bool:
-            return not agent.certifier.late_of(space_of(agent)).shown
+            return not late_rows(agent)
 
         await ring.all(nobody)  # as after a restart
 
@@ -65,15 +66,15 @@ async def test_a_ban_that_is_lifted_later_is_listed_by_itself(tmp_path: Path, bo
         ring.clock.ms = CLOSED
         told = await certified(ring)
         assert shown(await rows(a)) == [(1, "q", 4)]
-        assert not await a.readers.read(held_late)
         await a.do(LiftBan(b"x", board, "", "op"))
         await a.readers.flush()
-        assert not await a.readers.read(held_late)
+        assert a.certifier.late.scans == 0
+        held = [Held(space_of(a), told.hash, told.members)]
+        assert not await a.readers.read(partial(possibly_late, lists=held))
         await a.do(LiftBan(b"p", board, "it was its brother", "op"))
 
         def late(agent: Agent) -> bool:
-            its = agent.certifier.late_of(space_of(agent)).shown
-            return [(x.member, x.final_score, x.live_score) for x in its] == [(b"p", None, 5)]
+            return late_rows(agent) == [(b"p", None, 5)]
 
         await ring.all(late)
         assert await certified(ring) == told
@@ -85,13 +86,13 @@ async def test_a_ban_that_is_lifted_later_is_listed_by_itself(tmp_path: Path, bo
 async def test_what_came_late_is_listed_also_after_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    list_late = Copies.list_late
-    failures = [Unavailable("busy", "the disk is full")]
+    compare = LateChanges._compare
+    failures = [StoreError("the disk is full")]
 
-    async def fails_at_first(copies: Copies) -> None:
+    async def fails_at_first(*arguments) -> None:
         if failures:
             raise failures.pop()
-        await list_late(copies)
+        await compare(*arguments)
 
     async with ring_of(tmp_path, ("a",)) as ring:
         await with_cup(ring)
@@ -100,9 +101,9 @@ async def test_what_came_late_is_listed_also_after_a_failure(
         await a.do(SetBan(b"p", "cup", None, "cheat", "op"))
         ring.clock.ms = CLOSED
         await certified(ring)
-        monkeypatch.setattr(Copies, "list_late", fails_at_first)
+        monkeypatch.setattr(LateChanges, "_compare", fails_at_first)
         await a.do(LiftBan(b"p", "cup", "", "op"))
-        await eventually(lambda: a.certifier.late_of(space_of(a)).shown)
+        await eventually(lambda: late_rows(a))
         assert not failures
 
 
@@ -114,7 +115,7 @@ async def test_rows_that_cannot_be_read_are_fetched_again(tmp_path: Path) -> Non
         ring.clock.ms = CLOSED
         await certified(ring)
         for name in "ab":  # so only c has them
-            assert edit(ring.folder / name / DATABASE, "UPDATE final_chunks SET body = x'00'") == 1
+            assert edit_lists(ring.folder / name, "UPDATE chunks SET body = x'00'") == 1
         await a.do(SetBan(b"p", "cup", None, "cheat", "op"))
         await a.do(LiftBan(b"p", "cup", "", "op"))
         await eventually(lambda: a.certifier.counts.fetched)
@@ -124,27 +125,23 @@ async def test_rows_that_cannot_be_read_are_fetched_again(tmp_path: Path) -> Non
 async def test_rows_are_fetched_again_also_of_a_board_that_was_reset(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    get = Copies.get
+    fetch = FinalCalls.fetch
     failed: list[bytes] = []
 
-    async def fails_at_first(copies: Copies, space: bytes, told: Certificate) -> bool:
+    async def fails_at_first(calls: FinalCalls, space: bytes, *rest) -> bytes | None:
         if len(failed) < 2:
             failed.append(space)
-            return False
-        return await get(copies, space, told)
+            return None
+        return await fetch(calls, space, *rest)
 
     async with ring_of(tmp_path) as ring:
         told = await overridden(ring)
         space = space_of(ring.agents["a"])
         await ring.agents["a"].do(Reset("cup", None))
-        monkeypatch.setattr(Copies, "get", fails_at_first)
+        monkeypatch.setattr(FinalCalls, "fetch", fails_at_first)
         c = await ring.start("c")
 
-        async def fetched() -> bool:
-            held = await c.readers.read(lambda found: held_of(found, space))
-            return [its.hash for its in held] == [told.hash]
-
-        await eventually(fetched)
+        await eventually(lambda: [*c.certifier.lists.of(space)], equals=[told.hash])
         assert failed == [space, space]
 
 
@@ -204,5 +201,5 @@ async def test_what_comes_later_changes_no_row_but_the_name_of_the_erased(tmp_pa
         assert await certified(ring) == told
         for agent in ring.agents.values():
             path = ring.folder / agent.name
-            assert agent.certifier.late_of(space_of(agent)).members == 0
+            assert not late_rows(agent)
             assert path.is_dir()

@@ -6,7 +6,8 @@ import asyncio
 import time
 from itertools import count
 
-from agent.finals.copies import Copies
+from agent.finals.making import ListMaker
+from agent.finals.own_part import OwnPart
 from agent.replica.moderation import Erase, SetBan
 from tests.integration.fixtures.finals_rig import CLOSED, final, rows, scores, with_cup
 from tests.integration.fixtures.ring_rig import ring_of, same_state
@@ -51,8 +52,8 @@ async def test_a_stream_of_moderation_does_not_starve_certification(tmp_path, mo
             await moderate()
             return all([await rows(agent) for agent in (a, b)])
 
-        monkeypatch.setattr(Copies, "sum_of", overtaken(Copies.sum_of))
-        monkeypatch.setattr(Copies, "make", overtaken(Copies.make))
+        monkeypatch.setattr(OwnPart, "sum", overtaken(OwnPart.sum))
+        monkeypatch.setattr(ListMaker, "make", overtaken(ListMaker.make))
         await eventually(is_certified, poll_s=0.3)
         assert len(erased | banned) < PLAYERS, "the stream hit the window until the end"
         await same_state(ring)

@@ -25,8 +25,7 @@ from agent.entry import Entry
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from agent.replica.operation import Written
-from agent.store.finals import held_of, rows_of
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.final_list import Held
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
 from tests.waiting import eventually
 
@@ -86,16 +85,13 @@ class Week:
         return board.place(window).space
 
     async def final(self, name: str) -> tuple[Final, list[FinalRow]]:
-        space = self.space(name)
-
-        def read(found: SqliteSnapshot) -> tuple[Final, list[FinalRow]]:
-            final = final_of(found.slots_of(MARKS_SPACE, space))
-            held = {its.hash for its in held_of(found, space)}
-            told = final.in_force
-            rows = list(rows_of(found, space, told.hash)) if told and told.hash in held else []
-            return final, rows
-
-        return await self.agents[name].readers.read(read)
+        space, agent = self.space(name), self.agents[name]
+        final = final_of(await agent.readers.read(lambda its: its.slots_of(MARKS_SPACE, space)))
+        certificate, lists = final.in_force, agent.certifier.lists
+        if certificate is None or certificate.hash not in lists.of(space):
+            return final, []
+        with lists.open(Held(space, certificate.hash, certificate.members)) as reader:
+            return final, list(reader.rows())
 
 
 @pytest.mark.parametrize(

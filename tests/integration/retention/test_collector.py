@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from agent.boards.bans import BY_ITSELF, ban_key, ban_of
-from agent.boards.final_rows import FinalRow, pack_chunk
+from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
 from agent.boards.rules.base import Group
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
@@ -21,11 +21,11 @@ from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.replica.board_changes import Define, Retire
 from agent.replica.entries import Write
-from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, SetBan
 from agent.retention.collector import BATCH_MAX
 from agent.retention.eraser import DROP_CELLS
 from agent.store.lock import DATABASE
+from agent.store.old_lists import old_chunk
 from agent.store.runs import garbage, sweep
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
@@ -316,24 +316,33 @@ async def test_a_disk_without_room_for_a_vacuum_stops_no_collection(
         await ring.all(lambda agent: lacks(agent, DAY_ID))
 
 
-@pytest.mark.parametrize("error", [None, Unavailable("busy", "shard 1 is unreachable")])
-async def test_roots_are_compared_while_an_erasure_waits_for_final_standings(tmp_path, error):
-    async with ring_of(tmp_path) as ring:
-        agent, attempts = ring.agents["a"], []
-
-        async def record_positions(chunk):
-            attempts.append(chunk)
-            if error is not None:
-                raise error
-            return False
-
+async def test_erasure_that_waits_for_old_standings_delays_no_other(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.retention.waits.GRACE_S", 0)
+    async with ring_of(tmp_path, ("a",)) as ring:
+        agent, unconverted = ring.agents["a"], set()
+        eraser, store = agent.collector.eraser, agent.readers.store
         await agent.do(entry("m"))
+        await agent.do(entry("other"))
         space, *_ = await agent.readers.read(lambda snapshot: snapshot.spaces())
-        chunk = pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
-        await agent.do(StoreFinalChunks(space, b"hash", ((0, chunk),), None))
-        agent.collector.eraser.record_positions = record_positions
-        await agent.do(Erase(b"m", bytes(16)))
-        await eventually(lambda: attempts)
-        await eventually(lambda: not agent.collector.dropping())
+        await eventually(lambda: agent.certifier.converter._uses, equals={})
+        row = space, b"hash", pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
+        store.change_derived(
+            lambda db: db.execute("INSERT INTO final_chunks VALUES (?,?,0,?)", row)
+        )
+        unconverted.add(space)
+        eraser.needs_names = unconverted.__contains__
+
+        def is_confirmed(name):
+            return agent.queue.state.erased.find(name).name is None
+
+        for name in (b"m", b"other"):
+            await agent.do(Erase(name, bytes(16)))
+        await eventually(lambda: is_confirmed(b"other") and not agent.collector.dropping())
+        await eventually(lambda: any("converted" in each.cause for each in eraser.waits.lasting()))
+        assert not is_confirmed(b"m")
         assert agent.collector.status().purging == 1
-        assert "a" in agent.collector.status().unconfirmed
+        unconverted.clear()
+        await eventually(lambda: is_confirmed(b"m") and not agent.collector.status().purging)
+        assert not eraser.waits.lasting()
+        chunk = await agent.readers.read(lambda its: old_chunk(its.connection, space, b"hash", 0))
+        assert [row.member for row in unpack_chunk(chunk)] == [None]

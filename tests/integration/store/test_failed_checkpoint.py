@@ -38,7 +38,7 @@ int fdatasync(int file) { return fsync(file); }
 AGENT = """
 import os, sys
 from pathlib import Path
-from agent.replica.final_marks import StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
 bench = SqliteBench(Path(sys.argv[1]))
@@ -49,8 +49,7 @@ bench.put(*(cell(f"m{number}", 1) for number in range(100)))
 bench.close_readers()
 
 def final():
-    chunks = ((0, bytes(17 * 2**20)),)
-    store.change_final(StoreFinalChunks(b"s", b"hash", chunks, store.state().erased))
+    store.mark_unchanged(MarkUnchanged(bytes(17 * 2**20), b"hash", 0, 0, store.state().bans))
 
 def flushes():
     for number in range(4_000):

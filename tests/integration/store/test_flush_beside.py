@@ -23,7 +23,7 @@ from agent.boards.rules.base import Group
 from agent.entry import Entry
 from agent.errors import StoreError
 from agent.replica.entries import Write
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.store import readers as readers_module
 from agent.store import sqlite as sqlite_module
 from agent.store.commit_queue import CommitQueue
@@ -150,7 +150,7 @@ def test_no_flush_starts_ahead_of_a_final_that_waited_for_the_tables(beside, on_
     monkeypatch.setattr(sqlite_module, "RESERVED_S", 600)
     beside.tables_written().result()
     on_disk.put(cell("b", 1))
-    beside.change_final(DeleteFinalChunks(b"s", ()))
+    beside.mark_unchanged(MarkUnchanged(b"s", b"hash", 0, 0, beside.state().bans))
     assert in_tables(beside.path) == []
     on_disk.put(cell("c", 1))
     beside.flush_sealed()
@@ -227,7 +227,7 @@ def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.Mo
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.mend([])
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
-        beside.change_final(DeleteFinalChunks(b"s", ()))
+        beside.mark_unchanged(MarkUnchanged(b"s", b"hash", 0, 0, beside.state().bans))
     monkeypatch.undo()
     beside._is_vacuuming = False
     assert beside.mend([]) == 0
@@ -252,9 +252,9 @@ async def test_a_copy_of_a_final_holds_up_no_writer_while_a_flush_runs(
     queue.start()
     flushed = threading.Event()
     flush_running = beside._tables.submit(flushed.wait)
-    chunk = StoreFinalChunks(b"s", b"hash", ((0, b"rows"),), queue.state.erased)
+    mark = MarkUnchanged(b"s", b"hash", 0, queue.state.lsn, queue.state.bans)
     async with asyncio.TaskGroup() as tasks:
-        kept = tasks.create_task(queue.submit(chunk))
+        kept = tasks.create_task(queue.submit(mark))
         for _ in range(5):  # turns, in which the writer thread would get it
             await asyncio.sleep(0)
         try:
