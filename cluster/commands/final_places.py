@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
-from agent.boards.final_rewards import Group, GroupRanks, Rewards, group_of, unranked_places
+from agent.boards.final_rewards import Group, GroupPlace, GroupRanks, Rewards, group_of
 from agent.finals.export_lines import HeaderLine, RowLine
 
 
@@ -26,7 +26,9 @@ class Places:
             raise ValueError("the field `groups` does not match the header")
         for name, place in (line.groups or {}).items():
             group = group_of(place.group)
-            expected = unranked_places(dict([group]))[name]
+            if group[0] != name:
+                raise ValueError(f"{place.group!r} is not a group of {name!r}")
+            expected = GroupPlace(place.group)  # an old export of one shard has no group ranks
             if is_whole:
                 total = self._totals.setdefault(group, place.total or 0)
                 expected = rewards.place(group, self._ranks.add(group, line.rank), total)
