@@ -2,8 +2,10 @@
 
 import json
 import lzma
+import re
 import subprocess
 import sys
+from collections import Counter, defaultdict
 from typing import NamedTuple
 
 import pytest
@@ -88,9 +90,8 @@ def ids(items):
     return [item["id"] for item in items]
 
 
-@pytest.mark.parametrize("kind", ["pages", "shard_pages"])
-def test_pages_are_unchanged(upgraded, kind):
-    assert_same_documents(upgraded.agent, upgraded.responses[LAST_RELEASE][kind])
+def test_pages_are_unchanged(upgraded):
+    assert_same_documents(upgraded.agent, upgraded.responses[LAST_RELEASE]["pages"])
 
 
 def test_lookups_are_unchanged(upgraded):
@@ -99,10 +100,30 @@ def test_lookups_are_unchanged(upgraded):
     assert_same_documents(upgraded.agent, dict(lookups[::5]))
 
 
-@pytest.mark.parametrize("kind", ["exports", "shard_exports"])
-def test_exports_are_unchanged(upgraded, kind):
-    for url, lines in upgraded.responses[LAST_RELEASE][kind].items():
+def test_exports_are_unchanged(upgraded):
+    for url, lines in upgraded.responses[LAST_RELEASE]["exports"].items():
         assert history.read(upgraded.agent, url) == lines, url
+
+
+def rows_by_window(responses):
+    """The members and scores in the pages or exports of all shards, which may be in any of them."""
+    windows = defaultdict(Counter)
+    for url, response in responses.items():
+        if isinstance(response, str):  # the error code for an empty shard
+            continue
+        rows = map(json.loads, response[1:-1]) if "jsonl" in url else response["entries"]
+        windows[re.sub(r"shard=\d+", "", url)].update(
+            (row["member"] or row["member_digest"], row["score"]) for row in rows
+        )
+    return windows
+
+
+@pytest.mark.parametrize("kind", ["shard_pages", "shard_exports"])
+def test_reading_every_shard_yields_each_row_once(upgraded, kind):
+    recorded = upgraded.responses[LAST_RELEASE][kind]
+    served = {url: history.read(upgraded.agent, url) for url in recorded}
+    assert not any(isinstance(response, str) for response in served.values())
+    assert rows_by_window(served) == rows_by_window(recorded)
 
 
 def test_hashes_are_those_of_the_certifying_release(upgraded):
