@@ -8,15 +8,15 @@ anything may happen to the agent, as it may while a reader scans or an operation
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
+from contextlib import closing
 from functools import partial
 
-from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Certificate, Step
+from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.crdt.slot import Kind
-from agent.finals.copies import Fetched, copied_parts
 from agent.finals.deadline import with_deadline
-from agent.finals.standings import Ordered, summed
+from agent.finals.standings import Ordered, merged_list, summed
 from agent.finals.steps import (
     Copied,
     CopyStandings,
@@ -30,22 +30,20 @@ from agent.finals.steps import (
     closed_windows,
     next_action,
 )
-from agent.replica.final_marks import DeleteFinalChunks, MakeHashKey, SayFinal, StoreFinalChunks
+from agent.replica.final_marks import MakeHashKey, MarkUnchanged, SayFinal
+from agent.store.final_list import Held, chunk_count, rows_in, unpaced
 from agent.store.finals import final_in
+from cluster.simulator import lists
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.final_rows import group_problems
 
-CHUNK_ROWS = 2  # so that a copy of a few rows is kept, sent and lost in parts
+ROWS_MAX = 10**6
 KEY_BYTES = 16
 
 Source = Callable[[bytes, bytes, int], bytes | None]
 """(space, hash, number) -> a chunk of a final from some other agent's disk; None: from none."""
 Told = Callable[[str, bytes, bytes], None]
 """(what, a window's space, a hash): what the run's judge is told of: copied, frozen."""
-
-
-def _no_pace() -> None:
-    """Virtual time does not pass while a snapshot is read."""
 
 
 class Mover:
@@ -85,9 +83,8 @@ class Mover:
             progress.prepared.popleft()()
             return True
         snapshot, state = agent.disk.snapshot(), agent.state
-        spaces = sorted(
-            closed_windows(snapshot.spaces(), state).union(snapshot.marked([Kind.CERTIFICATE]))
-        )
+        kinds = kind_in(state.shard, Kind.CERTIFICATE), Kind.DIGEST
+        spaces = sorted(closed_windows(snapshot.spaces(), state).union(snapshot.marked(kinds)))
         for number in range(len(spaces)):
             at = (progress.turn + number) % len(spaces)
             self._look(spaces[at])
@@ -103,19 +100,22 @@ class Mover:
         final = with_deadline(final, space, state, progress.now_ms, self._unreachable)
         window, held = (
             progress.pending.setdefault(space, PendingWindow()),
-            disk.complete_copies(space),
+            disk.lists_of(space),
         )
         match next_action(space, window, final, held, state, unreachable=self._unreachable):
             case Wait():
-                return
+                self._fetch_earlier(space, final)
             case Finish(kept):
                 progress.pending.pop(space)
-                if disk.finals.get(space, {}).keys() - kept:
-                    self._prepare(DeleteFinalChunks(space, tuple(sorted(kept))))
+                if held.keys() - kept:
+                    progress.prepared.append(partial(disk.keep_lists, space, kept))
+                else:
+                    self._fetch_earlier(space, final)
             case MakeKey():
-                self._prepare(MakeHashKey(self._agent.new_log().to_bytes(KEY_BYTES)))
+                making = MakeHashKey(self._agent.new_log().to_bytes(KEY_BYTES))
+                progress.prepared.append(partial(self._run, making))
             case SumStandings(placed):
-                standings = summed(disk.snapshot(), placed, state, _no_pace)
+                standings = summed(disk.snapshot(), placed, state, unpaced)
                 reads = window.begin_sum(state, placed).read
                 progress.prepared.append(lambda: reads(standings.total, standings.lsn))
                 progress.followed.add(space)
@@ -126,61 +126,63 @@ class Mover:
             case Say() as action:
                 progress.prepared.append(lambda: self._say(action, window))
 
-    def _prepare(self, operation: StoreFinalChunks | DeleteFinalChunks | MakeHashKey) -> None:
-        def prepared() -> None:
-            self._run(operation)
-
-        self._its.prepared.append(prepared)
-
-    def _run(
-        self, operation: SayFinal | StoreFinalChunks | DeleteFinalChunks | MakeHashKey
-    ) -> bool:
+    def _run(self, operation: SayFinal | MarkUnchanged | MakeHashKey) -> bool:
         answer = self._agent.run([operation], self._its.now_ms)[0]
         return answer is True
 
     def _copy(self, copy: CopyStandings, window: PendingWindow) -> None:
-        """Prepare the copy of standings, if they have its digest."""
-        space, snapshot = copy.window.space, self._agent.disk.snapshot()
-        ordered = Ordered(snapshot, copy.window, copy.state, _no_pace)
-        if not copy.fits(ordered.summed.total):
-            ordered.close()
-            return
-        hash_ = ordered.hash(copy.key, _no_pace)
-        parts = [*copied_parts(copy, ordered, hash_, chunk_rows=CHUNK_ROWS, at_once=1)]
+        """Prepare to store the list, if the standings have its digest."""
+        agent, space, board = self._agent, copy.window.space, copy.window.board.name
+        agent.disk.keep_lists(space, copy.final.hashes)
+        window.copied = {}
+        with closing(Ordered(agent.disk.snapshot(), copy.window, copy.state, unpaced)) as ordered:
+            if not copy.fits(ordered.summed.total):
+                return
+            header, merged = merged_list(copy, [ordered.page(ROWS_MAX)])
+            rows, lsn = [*merged], ordered.summed.lsn
+        held, _ = lists.written(space, header, rows, copy.state.erased)
         if copy.window.definition.groups:
-            self.problems += group_problems(self._agent, space, ordered.rows(copy.key), self._seen)
+            self.problems += group_problems(agent, space, rows, self._seen)
         if copy.window.definition.bands:
-            self._on_copy(space, hash_, [*ordered.rows(copy.key)])
-        ordered.close()
-        self._tell("copied", space, hash_)
-        for part in parts:
-            self._prepare(part)
+            self._on_copy(space, held.hash, rows)
+        self._tell("copied", space, held.hash)
 
-        def copied() -> None:
-            window.copied = {copy.digest: Copied(hash_, ordered.summed.lsn)}
+        def release() -> None:
+            bans = agent.state.bans
+            if bans.hidden_sum(board) == copy.state.bans.hidden_sum(board):
+                self._run(MarkUnchanged(*held, lsn, bans))
+            window.copied = {copy.digest: Copied(held.hash, lsn)}
 
-        self._its.prepared.append(copied)
+        self._its.prepared += [partial(self._store, held, header, rows), release]
+
+    def _store(self, held: Held, header: ListHeader, rows: Iterable[FinalRow]) -> None:
+        stored, database = lists.written(held.space, header, rows, self._agent.state.erased)
+        assert stored == held, "the rows of a list do not match its hash"
+        self._agent.disk.add_list(held, database)
+
+    def _fetch_earlier(self, space: bytes, final: Final) -> None:
+        """Prepare to fetch a certified list that is not the current one."""
+        for certificate in final.lists:
+            if not self._its.prepared and certificate.hash not in self._agent.disk.lists_of(space):
+                self._fetch(space, certificate)
 
     def _fetch(self, space: bytes, certificate: Certificate) -> None:
         """Prepare to fetch the rows of a certificate, a chunk at a time."""
-        progress = self._its
-        fetched = Fetched(space, certificate, self._agent.state.erased, CHUNK_ROWS)
+        progress, held = self._its, Held(space, certificate.hash, certificate.members)
+        count, chunks = chunk_count(held.members, lists.CHUNK_ROWS), list[bytes]()
 
-        def take(number: int) -> None:
-            chunk = self._source(space, certificate.hash, number)
+        def take() -> None:
+            chunk = self._source(space, held.hash, len(chunks))
             if chunk is None:
                 progress.prepared.clear()
                 return
-            try:
-                self._run(fetched.take(number, chunk))
-            except ValueError:
-                progress.prepared.clear()
-                self._seen["a final that does not fit its certificate"] += 1
-                return
-            self._seen["final fetched"] += number == fetched.last
+            chunks.append(chunk)
+            if len(chunks) == count:
+                self._store(held, *rows_in(chunks))
+                self._seen["final fetched"] += 1
 
-        if self._source(space, certificate.hash, 0) is not None:
-            progress.prepared += [partial(take, number) for number in range(fetched.last + 1)]
+        if self._source(space, held.hash, 0) is not None:
+            progress.prepared += [take] * count
 
     def _say(self, action: Say, window: PendingWindow) -> None:
         stored = self._run(action.mark)

@@ -9,30 +9,28 @@ from __future__ import annotations
 
 import sqlite3
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
+from agent.boards.erasures import Erasures
 from agent.boards.possible import is_possible
 from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Reading
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State
 from agent.store.final_feed import FeedEntry
+from agent.store.final_list import Held
 from agent.store.identity import Identity
 from agent.store.token import Token
-from cluster.simulator import plain
+from cluster.simulator import lists, plain
 from cluster.simulator.file_steps import Files
 from cluster.simulator.memory_store import MemoryStore
 
 UNDO_MAX = 3
-
-
-Copies = dict[bytes, dict[bytes, tuple[dict[int, bytes], int | None]]]
-"""space -> hash -> (chunks by number, how many rows once it is complete): see MemoryStore."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +44,8 @@ class Image:
     state: State
     clean: bool
     token: Token | None
-    finals: Copies
-    late: frozenset[tuple[bytes, bytes]]
+    lists: dict[Held, bytes]
+    unchanged: frozenset[tuple[bytes, bytes]]
     feed: tuple[FeedEntry, ...]
     damaged: dict[Key, Row] = field(default_factory=dict)
     files: Files = field(default_factory=dict)  # see SqliteDisk
@@ -64,6 +62,7 @@ class Disk(MemoryStore):
     fails: what the next commit does: see events.Writes.
     own_rows, changed: what this agent wrote itself, and all changes, since they were last taken.
     damaged: the cells that were damaged in place, as they were.
+    lists: its lists of final standings (lists.py).
     feed: the entries of its feed of final standings, in order.
     last_clean: the image at the last clean end.
     problems: what commits did that no commit may do.
@@ -80,6 +79,7 @@ class Disk(MemoryStore):
         self.own_rows: list[Row] = []
         self.changed: list[Row] = []
         self.damaged: dict[Key, Row] = {}
+        self.lists: dict[Held, bytes] = {}
         self.feed: tuple[FeedEntry, ...] = ()
         self.last_clean: Image | None = None
         self.problems: list[str] = []
@@ -97,8 +97,8 @@ class Disk(MemoryStore):
             state=replace(self._state, times={}),
             clean=self.clean,
             token=self.token,
-            finals=_copied(self.finals),
-            late=frozenset(self.late),
+            lists=dict(self.lists),
+            unchanged=frozenset(self.unchanged),
             feed=self.feed,
             damaged=dict(self.damaged),
         )
@@ -110,19 +110,19 @@ class Disk(MemoryStore):
         self._state, self.clean = image.state, image.clean
         self.flush()
         self.token = image.token
-        self.finals, self.late = _copied(image.finals), set(image.late)
+        self.lists, self.unchanged = dict(image.lists), set(image.unchanged)
         self.feed, self.damaged = image.feed, dict(image.damaged)
         self.changed.clear()  # of what is not here any more
         self._undo.clear()
 
-    def backup(self) -> Image:
-        """A backup, or the snapshot for an agent that joins."""
-        return self.image()
+    def backup(self, *, with_lists: bool = True) -> Image:
+        """A backup or, without the lists, the snapshot for an agent that joins."""
+        return self.image() if with_lists else replace(self.image(), lists={})
 
     def restore(self, backup: Image, identity: Identity) -> None:
         """Begin with what a backup holds, of this agent or another, under a new identity."""
         token, old = self.token, backup.state
-        self.put(backup)
+        self.put(replace(backup, lists={**self.lists, **backup.lists}))
         cursors = dict(old.cursors)
         if old.agent != identity.agent:
             cursors[old.log] = Reading(old.agent, old.lsn)
@@ -229,10 +229,10 @@ class Disk(MemoryStore):
             if total is not None and total.score != wanted:
                 self.problems.append(f"total of {owner[1]!r} is {total.score}, not {wanted}")
 
-    def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
-        """Store or delete rows of a final, in a transaction of its own."""
+    def mark_unchanged(self, mark: MarkUnchanged) -> bool:
+        """Record that the live standings are those of a list, in a transaction of its own."""
         self._undo.append((self.image(), False))
-        return super().change_final(operation)
+        return super().mark_unchanged(mark)
 
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces, in a commit of its own."""
@@ -251,6 +251,33 @@ class Disk(MemoryStore):
         """Do what events.Flush says."""
         if how != "seal":
             self.flush()
+
+    # --- lists of final standings: see ListFolder ------------------------------------------
+
+    def lists_of(self, space: bytes) -> dict[bytes, int]:
+        """By hash, the number of rows in each of a window's lists."""
+        return {held.hash: held.members for held in self.lists if held.space == space}
+
+    def list_of(self, space: bytes, hash_: bytes) -> bytes | None:
+        """The database of a list, if it is here."""
+        return next((data for held, data in self.lists.items() if held[:2] == (space, hash_)), None)
+
+    def add_list(self, held: Held, database: bytes) -> None:
+        """Store a list."""
+        self._undo.append((self.image(), False))
+        self.lists[held] = database
+
+    def keep_lists(self, space: bytes, hashes: Collection[bytes]) -> None:
+        """Delete a window's other lists."""
+        for held in [each for each in self.lists if each.space == space]:
+            if held.hash not in hashes:
+                del self.lists[held]
+
+    def purge_lists(self, erased: Erasures) -> int:
+        """Remove erased names from all lists; returns how many lists had one."""
+        before = self.lists
+        self.lists = {held: lists.without_erased(data, erased) for held, data in before.items()}
+        return sum(self.lists[held] is not data for held, data in before.items())
 
     # --- what is on it ---------------------------------------------------------------------
 
@@ -273,8 +300,3 @@ class Disk(MemoryStore):
     def values(self) -> dict[Key, Value]:
         """Every cell's value, as it was written."""
         return {row.key: row.value for _, row in self.rows()}
-
-
-def _copied(finals: Copies) -> Copies:
-    """The same copies; chunks are never changed in place."""
-    return {space: dict(held) for space, held in finals.items()}

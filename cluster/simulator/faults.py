@@ -297,7 +297,7 @@ class Faults:
             return
         place.disk = self.new_disk(place, event.chance)
         if event.snapshot:
-            place.disk.restore(seed.disk.backup(), place.disk.identity)
+            place.disk.restore(seed.disk.backup(with_lists=False), place.disk.identity)
         self.seen["joined by snapshot" if event.snapshot else "joined"] += 1
         self.boot(place, event.chance)
         self._forget_times(place)

@@ -11,13 +11,13 @@ from typing import Any
 from unittest import mock
 
 Files = Mapping[str, bytes]
-"""The files of a folder, by their names."""
+"""The files of a folder, by their relative paths."""
 
 
 def files_in(folder: Path) -> dict[str, bytes]:
     """The files that a crash leaves, without SQLite's `-shm` file, which SQLite rebuilds."""
-    paths = sorted(path for path in folder.iterdir() if not path.name.endswith("-shm"))
-    return {path.name: path.read_bytes() for path in paths}
+    paths = sorted(path for path in folder.rglob("*") if not path.name.endswith("-shm"))
+    return {str(path.relative_to(folder)): path.read_bytes() for path in paths if path.is_file()}
 
 
 @contextmanager

@@ -10,10 +10,10 @@ from typing import Any
 import msgpack
 import msgspec
 
-from agent.boards.final_rows import FinalRow, split_chunk, unpack_chunk
+from agent.boards.final_rows import FinalRow
 from agent.crdt.cell import Key, Value
 from agent.finals.standings import differences
-from cluster.simulator import plain
+from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 
 
@@ -29,8 +29,8 @@ def hash_of(space: bytes, rows: list[FinalRow], rewards: Mapping[str, Any] | Non
 
 def rewards_on(agent: SimulatedAgent, space: bytes, hash_: bytes) -> dict[str, Any] | None:
     """The bands and groupings in a copy on an agent's disk; None if it has none."""
-    chunks, _ = agent.disk.finals.get(space, {}).get(hash_, ({}, None))
-    return msgspec.to_builtins(split_chunk(chunks[0])[0]) if 0 in chunks else None
+    database = agent.disk.list_of(space, hash_)
+    return None if database is None else msgspec.to_builtins(lists.content_of(database)[0].rewards)
 
 
 def _groups_in(
@@ -65,10 +65,8 @@ def group_problems(
 
 def rows_on(agent: SimulatedAgent, space: bytes, hash_: bytes) -> list[FinalRow] | None:
     """The rows of a complete copy on an agent's disk; else None."""
-    chunks, members = agent.disk.finals.get(space, {}).get(hash_, ({}, None))
-    if members is None:
-        return None
-    return [row for _, chunk in sorted(chunks.items()) for row in unpack_chunk(chunk)]
+    database = agent.disk.list_of(space, hash_)
+    return None if database is None else lists.content_of(database)[1]
 
 
 def copy_problems(
@@ -88,10 +86,8 @@ def name_problems(agent: SimulatedAgent, cells: Mapping[Key, Value]) -> list[str
     gone = plain.Gone(cells)
     return [
         f"{agent.name}: the erased {row.member!r} stands in a final of {plain.split(space)[1]}"
-        for space, held in sorted(agent.disk.finals.items())
-        for chunks, _ in held.values()
-        for chunk in chunks.values()
-        for row in unpack_chunk(chunk)
+        for (space, _, _), database in sorted(agent.disk.lists.items())
+        for row in lists.content_of(database)[1]
         if row.member is not None and gone.erased(row.member)
     ]
 
@@ -145,7 +141,7 @@ def late_problems(
         problems.append(f"{agent.name}: late are {listed.shown}, not {expected}")
     # Who was banned then, and is not now, is listed with the others, and alone makes nobody look.
     banned = {key[1] for key in cells if key[0].startswith(plain.BANS)}
-    if {row[0] for row in expected} - banned and (space, hash_) not in agent.disk.late:
+    if {row[0] for row in expected} - banned and (space, hash_) in agent.disk.unchanged:
         problems.append(
             f"{agent.name} would not look for what came late to {plain.split(space)[1]}"
         )

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
 from agent.boards.finals import Final, Step, content_digest, next_step
-from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
 from agent.replica.final_marks import SayFinal
@@ -100,15 +99,8 @@ def _whatever_has_come(original: Callable[..., SayFinal]) -> Callable[..., SayFi
 
 
 def _without_names(original: Callable[..., bytes]) -> Callable[..., bytes]:
-    def digest(
-        version: int,
-        required: Iterable[str],  # noqa: ARG001
-        encoding: ScoreEncoding,
-        key: bytes,
-        hidden: int,
-        total: int,
-    ) -> bytes:
-        return original(version, [], encoding, key, hidden, total)
+    def digest(version: int, _required: Iterable[str], *rest: object, **named: object) -> bytes:
+        return original(version, [], *rest, **named)
 
     return digest
 

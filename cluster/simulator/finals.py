@@ -25,7 +25,7 @@ from agent.finals.standings import summed
 from agent.finals.steps import closed_windows
 from agent.replica.final_marks import OverrideFinal
 from agent.store.finals import final_in
-from cluster.simulator import plain
+from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import Mover
 from cluster.simulator.deadlines import Votes, absent_in
@@ -98,9 +98,8 @@ class Finals:
             for other in self._places:
                 if other.agent is None or other is place or other.gone or cut.get(other.index):
                     continue
-                chunk = other.agent.disk.finals.get(space, {}).get(hash_, ({}, None))[0].get(number)
-                if chunk is not None:
-                    return chunk
+                if (database := other.agent.disk.list_of(space, hash_)) is not None:
+                    return lists.chunks_of(database)[number]
             return None
 
         def tell(what: str, space: bytes, digest: bytes) -> None:
@@ -133,7 +132,9 @@ class Finals:
         final = final_in(snapshot, space)
         newest = max((version for version, _ in final.certificates), default=0)
         version = max(final.version, newest) + 1
-        agent.run([OverrideFinal(space, version, without, "it is down", "ops")], now_ms)
+        agent.run(
+            [OverrideFinal(space, version, without, "it is down", "ops", final.known)], now_ms
+        )
         self._seen["override"] += 1
         self._seen["override of a final"] += final.in_force is not None
 
@@ -371,7 +372,7 @@ class Finals:
     def _rows_are_lost(self, space: bytes, certificate: Certificate) -> bool:
         """Whether all who had to agree have lost their disks, and the rows with them, before
         anybody else had fetched them: until an operator revises it nothing more can be done."""
-        held = [p.disk.complete_copies(space) for p in self._places if p.disk is not None]
+        held = [p.disk.lists_of(space) for p in self._places if p.disk is not None]
         lost = isinstance(certificate.agents, tuple) and set(certificate.agents) <= self._lost
         return lost and not any(certificate.hash in hashes for hashes in held)
 

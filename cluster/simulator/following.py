@@ -25,7 +25,7 @@ class Certifying:
     """
 
     pending: dict[bytes, PendingWindow] = field(default_factory=dict)
-    prepared: deque[Callable[[], None]] = field(default_factory=deque)
+    prepared: deque[Callable[[], object]] = field(default_factory=deque)
     turn: int = 0
     now_ms: int = 0
     purged: set[bytes] = field(default_factory=set)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter
 
 from agent.boards.due_marks import DueMark
-from agent.boards.final_rows import without_names
 from agent.boards.rules.base import Group
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
@@ -22,7 +21,6 @@ from agent.replica.collection import (
     SetRetentionMarks,
 )
 from agent.replica.entries import Write
-from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
@@ -85,19 +83,7 @@ def _drop(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]
     ids = {tombstone.id for tombstone in erased.all()}
     if ids - agent.certifying.purged:
         agent.certifying.purged |= ids
-        _purge_finals(agent, now_ms, seen)
-
-
-def _purge_finals(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:
-    """Take the names that were erased out of the rows of finals: once for each, as Purge does."""
-    for space, held in sorted(agent.disk.finals.items()):
-        for hash_, (chunks, _) in sorted(held.items()):
-            for number, chunk in sorted(chunks.items()):
-                erased = agent.state.erased
-                kept = without_names(chunk, erased.closed)
-                if kept is not None:
-                    agent.run([StoreFinalChunks(space, hash_, ((number, kept),), None)], now_ms)
-                    seen["name taken out of a final"] += 1
+        seen["name taken out of a final"] += agent.disk.purge_lists(erased)
 
 
 def _erasures(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:

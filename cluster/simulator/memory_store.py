@@ -35,11 +35,12 @@ from agent.crdt.space import (
 from agent.crdt.total import Total, total_of
 from agent.errors import DamagedCell, StoreError
 from agent.replica.exchange import Boot
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Retirement, Ring
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
+from agent.shards import shard_in
 from agent.store.identity import Identity, Life
 from agent.store.mend import flips_of
 from agent.store.reads import Snapshot
@@ -77,12 +78,11 @@ class MemoryStore:
             catalog=Catalog(),
             ring=Ring(),
             caught_up=False,
+            shard=shard_in(identity.ring),
         )
         self.clean = False
-        # space -> hash -> (chunks by number, how many rows once it is complete)
-        self.finals: dict[bytes, dict[bytes, tuple[dict[int, bytes], int | None]]] = {}
-        # (space, hash) of complete ones from which the live standings may differ
-        self.late: set[tuple[bytes, bytes]] = set()
+        # (space, hash) of the lists that the live standings are known to equal
+        self.unchanged: set[tuple[bytes, bytes]] = set()
 
     @property
     def life(self) -> Life:
@@ -201,12 +201,13 @@ class MemoryStore:
         if outcome.deleted:
             held = {key[0] for key in self._rows}
             self._totals = {key: total for key, total in self._totals.items() if key[0] in held}
-        for space in outcome.late:
-            self.late |= {(space, each) for each in self.complete_copies(space)}
+        changed = {*outcome.late}
         for name, board in outcome.state.bans.lifted(before.bans, outcome.rows):
-            for there in {key[0] for key in self._rows if key[1] == name}:
-                if there.startswith(board_prefix(board)):
-                    self.late |= {(there, each) for each in self.complete_copies(there)}
+            prefix = board_prefix(board)
+            changed |= {
+                key[0] for key in self._rows if key[1] == name and key[0].startswith(prefix)
+            }
+        self.unchanged = {each for each in self.unchanged if each[0] not in changed}
         self._state = outcome.state
 
     def record_counts(self) -> Iterable[tuple[bytes, int]]:
@@ -310,28 +311,11 @@ class MemoryStore:
         records = self._state.records - (key[2][0] == Kind.RECORD)
         self._state = replace(self._state, records=records)
 
-    def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
-        """Keep rows of a final, or remove them: see SqliteStore.change_final."""
-        held = self.finals.setdefault(operation.space, {})
-        if isinstance(operation, DeleteFinalChunks):
-            hashes = held.keys() - set(operation.kept)
-            for each in hashes:
-                del held[each]
-                self.late.discard((operation.space, each))
-            return bool(hashes)
-        chunks, members = held.get(operation.hash, ({}, None))
-        if operation.members is not None:
-            self.flush()
-            members = operation.members
-            self.late.discard((operation.space, operation.hash))
-            self.late |= {(operation.space, operation.hash)} if operation.late else set()
-        held[operation.hash] = ({**chunks, **dict(operation.chunks)}, members)
+    def mark_unchanged(self, mark: MarkUnchanged) -> bool:
+        """Record that a window's live standings are those of a list."""
+        self.flush()
+        self.unchanged.add((mark.space, mark.hash))
         return True
-
-    def complete_copies(self, space: bytes) -> dict[bytes, int]:
-        """The complete copies of a window: hash -> how many rows."""
-        held = self.finals.get(space, {})
-        return {each: members for each, (_, members) in held.items() if members is not None}
 
     def snapshot(self) -> Snapshot:
         """One consistent state, which later commits do not change."""

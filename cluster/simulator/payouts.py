@@ -1,7 +1,7 @@
 """Payout jobs that follow the feed of final standings through any agents, and their oracle.
 
 The feed, its cursors and the index of groups are the product's own, on tables in memory. The
-service that calls them is asynchronous and merges shards, so `_update_feed` stands in for it.
+service that calls them is asynchronous, so `_update_feed` stands in for it.
 """
 
 from __future__ import annotations
@@ -10,26 +10,21 @@ import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import msgpack
 import msgspec
 
-from agent.boards.final_rows import FinalRow, split_chunk
+from agent.boards.final_rows import FinalRow
 from agent.crdt.slot import Kind
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
-from agent.store.final_copy import CopyReader
 from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
-from agent.store.final_index import IndexBuilder, store_entries
-from agent.store.finals import Held, certified_versions, final_in
+from agent.store.finals import certified_versions, final_in
 from agent.store.schema import DERIVED
-from agent.store.snapshot import SqliteSnapshot
 from cluster.expected_rewards import expected_rewards
-from cluster.simulator import plain
+from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import ReadFeed
-from cluster.simulator.final_rows import rows_on
 
 Version = tuple[bytes, int]
 """A window's space, and a version of its final standings."""
@@ -107,10 +102,10 @@ class Payouts:
     def _band_problems(self, agent: SimulatedAgent, version: Version) -> list[str]:
         space, number = version
         certificate = final_in(agent.disk.snapshot(), space).certificate(number)
-        rows = None if certificate is None else rows_on(agent, space, certificate.hash)
-        if certificate is None or rows is None:
+        database = None if certificate is None else agent.disk.list_of(space, certificate.hash)
+        if certificate is None or database is None:
             return []
-        served = _rewards_of(agent, Held(space, certificate.hash, len(rows)), rows)
+        served = _rewards_of(database)
         expected = self._expected[space, certificate.hash]
         self._seen["certified band checked"] += sum(bool(row.get("band")) for row in served)
         if served != expected:
@@ -121,7 +116,7 @@ class Payouts:
 @contextmanager
 def _tables() -> Iterator[sqlite3.Connection]:
     with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(f"CREATE TABLE finals (space, hash); {DERIVED}")
+        db.executescript(DERIVED)
         yield db
 
 
@@ -142,18 +137,12 @@ def _update_feed(db: sqlite3.Connection, agent: SimulatedAgent) -> None:
     process.feed_revision = process.changes.revision
 
 
-def _rewards_of(agent: SimulatedAgent, copy: Held, rows: list[FinalRow]) -> list[dict[str, Any]]:
-    """The band and groups of each row, as an agent derives them from its copy."""
-    rewards = split_chunk(agent.disk.finals[copy.space][copy.hash][0][0])[0]
+def _rewards_of(database: bytes) -> list[dict[str, Any]]:
+    """The band and groups of each row, as an agent derives them from its list."""
+    (rewards, *_), rows = lists.content_of(database)
     if rewards is None:
         return [{} for _ in rows]
-    builder = IndexBuilder(copy)
-    builder.add(rows)
-    with _tables() as db:
-        db.execute("INSERT INTO finals VALUES (?, ?)", copy[:2])
-        store_entries(db, copy, [*builder.entries()], 0)
-        snapshot = cast("SqliteSnapshot", SimpleNamespace(connection=db, state=agent.state))
-        reader = CopyReader(snapshot, copy)
+    with lists.opened(database) as reader:
         return [
             {
                 "band": rewards.band(row.rank, len(rows)),

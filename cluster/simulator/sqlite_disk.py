@@ -9,8 +9,9 @@ as they were at that step.
 from __future__ import annotations
 
 import errno
+import shutil
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import fields, replace
 from itertools import count
@@ -21,23 +22,28 @@ from typing import Any
 
 import msgspec
 
+from agent.boards.erasures import Erasures
+from agent.boards.final_rows import FinalRow, ListHeader
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored
 from agent.errors import DamagedCell, StoreError
 from agent.repair.recount import recount
 from agent.replica.exchange import Boot
-from agent.replica.final_marks import DeleteFinalChunks, StoreFinalChunks
+from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.backup import adopt, write_backup
-from agent.store.finals import chunks_after, held_late
+from agent.store.final_list import Held, unpaced
+from agent.store.finals import possibly_late
 from agent.store.identity import Identity, Life
+from agent.store.list_folder import list_files
 from agent.store.lock import DATABASE
 from agent.store.schema import open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, read_token, write_token
+from cluster.simulator import lists
 from cluster.simulator.disk import Disk, Image
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.file_steps import Files, before_each_step, files_in
@@ -141,9 +147,10 @@ class SqliteDisk(Disk):
     def _put_files(self, files: Files) -> None:
         """Put files in the place of these."""
         self.close()
-        for path in self._folder.iterdir():
-            path.unlink()
+        shutil.rmtree(self._folder)
+        self._folder.mkdir()
         for name, data in files.items():
+            (self._folder / name).parent.mkdir(exist_ok=True)
             (self._folder / name).write_bytes(data)
 
     def image(self) -> Image:
@@ -160,13 +167,13 @@ class SqliteDisk(Disk):
         super().put(image)
         self._put_files(image.files)
 
-    def backup(self) -> Image:
+    def backup(self, *, with_lists: bool = True) -> Image:
         """A backup, as an agent's file."""
         path = self._folder / BACKUP
-        write_backup(self._path, path, taken_ms=0)
+        write_backup(self._path, path, taken_ms=0, with_lists=with_lists)
         data = path.read_bytes()
         path.unlink()
-        return replace(super().backup(), files={BACKUP: data})
+        return replace(super().backup(with_lists=with_lists), files={BACKUP: data})
 
     def restore(self, backup: Image, identity: Identity) -> None:
         """Make the file of a backup, in the place of this one."""
@@ -247,11 +254,28 @@ class SqliteDisk(Disk):
         assert self._writing().mend(rows, correction) == changed
         return changed
 
-    def change_final(self, operation: StoreFinalChunks | DeleteFinalChunks) -> bool:
-        """Keep rows of a final, or remove them."""
-        changed = super().change_final(operation)
-        assert self._writing().change_final(operation) == changed
-        return changed
+    def mark_unchanged(self, mark: MarkUnchanged) -> bool:
+        """Record that the live standings are those of a list."""
+        return super().mark_unchanged(mark) and self._writing().mark_unchanged(mark)
+
+    def add_list(self, held: Held, database: bytes) -> None:
+        """Store a list."""
+        super().add_list(held, database)
+        content, erased = lists.content_of(database), self._state.erased
+        self._writing().lists.add(held.space, *content, lambda: erased, unpaced, held)
+
+    def keep_lists(self, space: bytes, hashes: Collection[bytes]) -> None:
+        """Delete a window's other lists."""
+        super().keep_lists(space, hashes)
+        self._writing().lists.keep_only(space, hashes)
+
+    def purge_lists(self, erased: Erasures) -> int:
+        """Remove erased names from all lists, by name where all names are still known."""
+        names = [each.name for each in erased.unfinished() if each.name]
+        known = names if len(names) == len(erased) else None
+        for _ in self._writing().lists.erasing(erased, known, unpaced):
+            pass
+        return super().purge_lists(erased)
 
     def write_tables(self, how: str) -> None:
         """Do what events.Flush says."""
@@ -286,6 +310,10 @@ class SqliteDisk(Disk):
         """Compare all that the files hold with what they must hold."""
         state, expected, snapshot = self._store.state(), self._state, self.snapshot()
         names = {field.name for field in fields(State) if field.compare} - FROM_CELLS
+        folder, late = (
+            self._store.lists,
+            {each for each in self.lists if each[:2] not in self.unchanged},
+        )
         held = {
             **{name: getattr(state, name) for name in names},
             "cursors": [*state.cursors.items()],
@@ -296,10 +324,11 @@ class SqliteDisk(Disk):
                 for space in snapshot.spaces()
                 for cell in snapshot.stored_after(space, (b"", b""), None, ALL)
             },
-            "finals": {each[1:4]: each[4] for each in chunks_after(snapshot, 0, ALL)},
+            "lists": {each: self._content_of(each) for each in self.lists},
+            "list files": list_files(folder.folder),
             "token": read_token(self._folder),
-            # More may count as late: what was not flushed when a copy became complete.
-            "late": self.late & {(each.space, each.hash) for each in held_late(snapshot)},
+            # More may count as late: what was not flushed when a list was marked.
+            "late": {*possibly_late(snapshot, late)},
             "wrong sums": not self.damaged and bool(recount(snapshot)),
         }
         wanted = {
@@ -311,20 +340,20 @@ class SqliteDisk(Disk):
                 key: Stored(row, self._prints[key], self._lsns[key])
                 for key, row in self._rows.items()
             },
-            "finals": {
-                (space, hash_, number): chunk
-                for space, copies in self.finals.items()
-                for hash_, (chunks, _) in copies.items()
-                for number, chunk in chunks.items()
-            },
+            "lists": {each: lists.content_of(data) for each, data in self.lists.items()},
+            "list files": sorted(map(folder.path, self.lists)),
             "token": self.token,
-            "late": self.late,
+            "late": late,
             "wrong sums": False,
         }
         for name, value in sorted(wanted.items()):
             if held[name] != value:
                 told = f"the files hold other {name}: {held[name]}, not {value}"
                 self.problems.append(told[:TOLD_MAX])
+
+    def _content_of(self, held: Held) -> tuple[ListHeader, list[FinalRow]]:
+        with self._store.lists.open(held) as reader:
+            return reader.summary.header, [*reader.rows()]
 
 
 def _known(result: WorkingSet | Key) -> WorkingSet | Key:

@@ -39,9 +39,7 @@ def closed_ring(names, certify_after="6h"):
     agents[0].must(MakeHashKey(KEY_16))
     for agent in agents:
         state = agent.state
-        due = due_marks(
-            [space], state.catalog, state.marks, agent.name, names, state.vv, now_ms, lambda *_: ""
-        )
+        due = due_marks([space], state.catalog, state.marks, agent.name, names, state.vv, now_ms)
         agent.must(SetRetentionMarks(tuple(due)), now_ms=now_ms)
     meet(*agents, now_ms=now_ms)
     return space, {agent.name: replace(agent.state, caught_up=True) for agent in agents}

@@ -1,7 +1,9 @@
 """The simulator certifies by deadline, and its oracle rejects a minority or an early deadline."""
 
+from dataclasses import replace
+
 from agent.finals import deadline, steps
-from cluster.simulator import simulate
+from cluster.simulator import certifying, simulate
 
 SEED = 22  # has split votes
 
@@ -13,7 +15,12 @@ def test_split_votes_end_with_one_certificate():
 
 
 def test_proposal_by_a_minority_is_noticed(monkeypatch):
-    monkeypatch.setattr(deadline, "_minority", lambda state, _: tuple(state.ring.names()[1:]))
+    def without_the_others(final, space, state, now_ms, _unreachable):
+        others = tuple(state.ring.names()[1:])
+        due = deadline.with_deadline(final, space, state, now_ms, others[:1])
+        return replace(due, absent=others) if due.absent else due
+
+    monkeypatch.setattr(certifying, "with_deadline", without_the_others)
     assert "proposes" in str(simulate(SEED, theme="deadlines").problems)
 
 

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from agent.boards.definition import Definition
 from agent.boards.due_marks import DueMark, due_marks
-from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Row, row_of
 from agent.crdt.slot import Kind, slot_of_one
 from agent.entry import Entry
-from agent.replica.collection import DeleteCells
-from agent.replica.final_marks import StoreFinalChunks, changed_since
-from agent.replica.moderation import Erase
-from tests.unit.core_agents import HOUR_MS, KEY_16, NOW_MS, CoreAgent, three
+from agent.replica.final_marks import MarkUnchanged, changed_since
+from tests.unit.core_agents import HOUR_MS, NOW_MS, CoreAgent, three
 
 BOARD = Definition(rule="best", windows=(WindowSpec("hour", grace="5m", keep="1h"),))
 LATER_MS = NOW_MS + 2 * HOUR_MS
@@ -82,40 +79,22 @@ def test_a_mark_that_the_vector_covers_is_not_written_again() -> None:
     assert not a.set_marks(DueMark(mark.kind, mark.series, mark.window, again=True))
 
 
-def test_copy_keeps_an_erased_name_only_until_the_purge_has_deleted_its_cells():
-    (a,) = three(BOARD, names="a")
-    a.write("b", Entry("m", score=1))
-    space = a.space("b", a.window("b", "hour").id)
-    a.set_marks(*due_now(a))
-    chunk = pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
-    copied = StoreFinalChunks(space, b"hash", ((0, chunk),), a.state.erased, 1, lsn=a.state.lsn)
-
-    def stored_name():
-        a.changed(copied)
-        return unpack_chunk(a.store.finals[space][b"hash"][0][0])[0].member
-
-    a.must(Erase(b"m", KEY_16))
-    assert stored_name() == b"m"
-    a.must(DeleteCells(tuple(row.key for row in a.rows() if row.member == b"m")))
-    assert stored_name() is None
-
-
-def test_a_copy_says_whether_its_window_has_changed_since() -> None:
+def test_list_is_marked_unchanged_until_its_window_changes() -> None:
     (a,) = three(BOARD, names="a")
     a.write("b", Entry("m", score=1))
     space = a.space("b", a.window("b", "hour").id)
     a.set_marks(*due_now(a))
     copied = a.state.lsn
 
-    def keep(hash_: bytes, lsn: int | None) -> bool:
-        a.changed(StoreFinalChunks(space, hash_, ((0, b"rows"),), a.state.erased, 1, lsn=lsn))
-        return (space, hash_) in a.store.late
+    def mark(hash_: bytes, lsn: int) -> bool:
+        a.changed(MarkUnchanged(space, hash_, 1, lsn, a.state.bans))
+        return (space, hash_) in a.store.unchanged
 
-    assert not keep(b"before", copied)
+    assert mark(b"before", copied)
     a.take(row_of((space, b"late", slot_of_one(Kind.BEST), 9, -NOW_MS, b"", LOST_INC, LOST_SEQ)))
-    assert (space, b"before") in a.store.late
-    assert keep(b"while it was copied", copied)
-    assert not keep(b"after", a.state.lsn)
+    assert (space, b"before") not in a.store.unchanged
+    assert not mark(b"while it was copied", copied)
+    assert mark(b"after", a.state.lsn)
 
 
 def test_a_final_may_be_here_before_this_agent_closes_its_window() -> None:
@@ -131,11 +110,11 @@ def test_a_final_may_be_here_before_this_agent_closes_its_window() -> None:
         slot = slot_of_one(Kind.BEST)
         b.take(row_of((space, b"late", slot, score, -NOW_MS, b"", LOST_INC, LOST_SEQ + score)))
         assert b.state.lsn > compared
-        return (space, b"final") in b.store.late and changed_since(b.state, space, compared)
+        return not b.store.unchanged and changed_since(b.state, space, compared)
 
     assert not change(1), "nobody has closed it: it has no final"
     a.set_marks(*due_now(a))
     b.pull(a)
-    b.changed(StoreFinalChunks(space, b"final", ((0, b"rows"),), b.state.erased, 1))
-    assert (space, b"final") not in b.store.late
+    b.changed(MarkUnchanged(space, b"final", 1, b.state.lsn, b.state.bans))
+    assert (space, b"final") in b.store.unchanged
     assert change(2)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.erasures import confirmation_cell, id_of, pseudonym
-from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
+from agent.boards.final_rows import NO_HEADER, FinalRow
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
@@ -14,8 +16,9 @@ from agent.crdt.space import ERASED_SPACE
 from agent.entry import Entry
 from agent.errors import Malformed, MemberErased, Refused, TooLarge
 from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames
-from agent.replica.final_marks import StoreFinalChunks
 from agent.replica.moderation import Erase, Retract
+from agent.store.final_list import unpaced
+from agent.store.list_folder import ListFolder
 from tests.unit.core_agents import (
     DAILY,
     KEY_16,
@@ -93,15 +96,18 @@ def test_erased_names_leave_every_cell_and_nothing_comes_back() -> None:
     assert not [row for row in c.rows() if b"m" in (row.member, row.slot[1:])]
 
 
-def test_rows_of_a_final_that_were_copied_before_an_erasure_lose_the_name() -> None:
+@pytest.mark.parametrize("is_while_written", [False, True])
+def test_new_list_omits_a_name_erased_after_it_was_sorted(tmp_path, is_while_written):
     (a,) = three(DAILY, names="a")
     space = a.space("b", a.window("b", "day").id)
     rows = [FinalRow(1, 9, None, b"m", b"salt"), FinalRow(2, 8, None, b"n", b"salt")]
-    copied = StoreFinalChunks(space, b"hash", ((0, pack_chunk(rows)),), a.state.erased, 2)
+    before = a.state.erased
     a.must(Erase(b"m", KEY_16))
-    assert a.changed(copied)
-    chunks, _ = a.store.finals[space][b"hash"]
-    assert unpack_chunk(chunks[0]) == [rows[0].erased(), rows[1]]
+    erasures = iter([before if is_while_written else a.state.erased, a.state.erased])
+    with closing(ListFolder(tmp_path)) as lists:
+        held = lists.add(space, NO_HEADER, rows, erasures.__next__, unpaced)
+        with lists.open(held) as reader:
+            assert [*reader.rows()] == [rows[0].erased(), rows[1]]
 
 
 def test_an_erased_actor_goes_on_without_a_name() -> None:

@@ -5,15 +5,13 @@ import pytest
 
 from agent.boards.definition import changeable
 from agent.boards.final_blockers import waits_of
-from agent.boards.finals import Certificate, Final, Said, Step, frozen_body, vote_body, vote_in
-from agent.boards.score_format import INTEGERS
+from agent.boards.finals import Certificate, Final, Said, vote_body, vote_in
 from agent.errors import Malformed
+from agent.finals.conversion.certificates import OldShard, OldVersion, OldWindow
 from agent.finals.deadline import elected
-from agent.finals.steps import PendingWindow, Say, _vote_for_frozen
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.board_changes import Define, Reset
 from agent.replica.ring_changes import Announce
-from agent.service.finals.certificates import CertificateAnswer, merged_certificate
 from cluster.commands.board import _window
 from tests.unit.core_agents import meet, three
 from tests.unit.test_score_formats import defined, refusal
@@ -65,23 +63,6 @@ def test_split_votes_elect_nobody_until_the_last_agent_has_voted():
     assert waits_of(final, "abcde", lambda _: True).agents == ("e",)  # so it can be overridden
 
 
-@pytest.mark.parametrize(("third_digest", "thaws"), [(b"e" * 32, True), (None, False)])
-def test_copy_frozen_before_a_restart_thaws_only_if_nobody_can_have_certified_it(
-    third_digest, thaws
-):
-    frozen = Said(0, 1, frozen_body(DIGEST, HASH, INTEGERS))
-    digests = {"a": DIGEST, "b": DIGEST, "c": third_digest}
-    final = Final(
-        frozen={"a": frozen, "b": frozen},
-        digests={name: Said(0, 1, digest) for name, digest in digests.items() if digest},
-        absent=("c",),
-    )
-    agent, *others = three(defined())
-    meet(agent, *others)
-    action = _vote_for_frozen(b"s", PendingWindow(), final, {HASH: 3}, agent.state, None, True)
-    assert (isinstance(action, Say) and action.step == Step.THAW) == thaws
-
-
 def test_stored_forms():
     unanimous = Certificate(0, HASH, 3, ("a", "b"))
     assert unanimous.packed() == msgpack.packb([HASH, 3, ["a", "b"]])
@@ -99,11 +80,10 @@ def test_vote_of_a_large_ring_counts_the_agents_and_names_the_absent():
     assert vote_in(vote) == Certificate(0, HASH, 3, 18, absent=names[:2])
 
 
-def test_revision_does_not_name_the_agents_that_an_expired_empty_shard_excluded():
-    def part(version, members, without):
-        fields = dict.fromkeys(CertificateAnswer.__struct_fields__)
-        known = {"version": version, "members": members, "without": without}
-        return CertificateAnswer(**fields | known | {"agents": ["a"], "certified_at": {}})
+def test_converted_revision_does_not_name_the_agents_that_an_expired_empty_shard_excluded():
+    def absent(members):
+        shards = [OldShard(OldWindow([], True, {}, {}, {}))] * 2
+        parts = [Certificate(0, HASH, members, ("a",), absent=("c",)), Certificate(1, HASH, 4, 2)]
+        return OldVersion(1, shards, parts).certificate().absent
 
-    assert merged_certificate([part(0, 0, ["c"]), part(1, 4, [])], HASH).without == []
-    assert merged_certificate([part(0, 2, ["c"]), part(1, 4, [])], HASH).without == ["c"]
+    assert (absent(0), absent(2)) == (None, ("c",))

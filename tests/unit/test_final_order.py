@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from agent.boards.final_order import RowOrder
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.export_lines import RowLine
 from cluster.commands.final_order import MergedOrder
@@ -54,21 +53,23 @@ def test_altered_ties_are_rejected(tied):
 
 
 def plain_key(order, member):
-    return member[0], order.encoding.composite(0, member[1]), member[2]
+    return member[0], order.composite(0, member[1]), member[2]
 
 
 def ranked(members, order):
-    before = None
-    for number, member in enumerate(members):
-        before = member[0], order.rank(before, member[0], number)
-        yield (*member, before[1])
+    rank, before = 0, None
+    for place, member in enumerate(members, 1):
+        if order.ties != "shared" or member[0] != before:
+            rank = place
+        before = member[0]
+        yield (*member, rank)
 
 
 @pytest.mark.parametrize("low", [False, True])
 def test_shards_certified_under_other_ties_are_accepted(low):
     random, scores = Random(1), (1, 2, 2**60, 2**61)  # the last two are clamped in Redis
     bits = {"first": 20, "last": 20, "member": 0, "shared": 0}
-    orders = [RowOrder(ScoreEncoding(ties, low, b, 0, 1_000)) for ties, b in bits.items()]
+    orders = [ScoreEncoding(ties, low, b, 0, 1_000) for ties, b in bits.items()]
     for merged, *certified in product(orders, repeat=3):
         parts = []
         for shard, order in enumerate(certified):

@@ -30,7 +30,7 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
-from agent.finals.steps import Copied, PendingWindow, Wait, mark_of_digest, next_action
+from agent.finals.steps import Copied, PendingWindow, mark_of_digest, next_action
 from agent.replica.board_changes import Reset
 from tests.unit.core_agents import TODAY, three
 from tests.unit.test_score_formats import POINTS, TIME, defined
@@ -56,7 +56,7 @@ class Said:
 
     def override(self, agent: str, version: int, *without: str, at_ms: int = 5) -> None:
         key = versioned_key(Kind.OVERRIDE, SPACE, version, agent)
-        self.cells[key[2]] = (1, at_ms, override_body(without, "down", "op"))
+        self.cells[key[2]] = (1, at_ms, override_body(without, "down", "op", None))
 
     def certified(self, agent: str, hash_: bytes = HASH, version: int = 0) -> None:
         told = Certificate(version, hash_, 3, MEMBERS)
@@ -212,9 +212,8 @@ def test_cells_that_cannot_be_read_are_passed_over() -> None:
     assert (final.in_force, final.override, final.conflict) == (None, None, False)
 
 
-ROWS = list(
-    ranked_rows([(9, 5, b"p"), (9, 6, b"q"), (4, NEVER_MS, b"r")], SPACE, b"key", shared=False)
-)
+MEMBERS_IN_ORDER = [(9, 0, b"p", 5, None), (9, 0, b"q", 6, None), (4, 0, b"r", NEVER_MS, None)]
+ROWS = list(ranked_rows(MEMBERS_IN_ORDER, SPACE, b"key", shared=False))
 
 
 def hash_of(rows: list[FinalRow]) -> bytes:
@@ -227,7 +226,7 @@ def hash_of(rows: list[FinalRow]) -> bytes:
 def test_ranks_with_and_without_shared_places() -> None:
     assert [row.rank for row in ROWS] == [1, 2, 3]
     assert [row.reached_ms for row in ROWS] == [5, 6, None]
-    shared = ranked_rows([(9, 0, b"p"), (9, 0, b"q"), (4, 0, b"r")], SPACE, b"k", shared=True)
+    shared = ranked_rows(MEMBERS_IN_ORDER, SPACE, b"k", shared=True)
     assert [row.rank for row in shared] == [1, 1, 3]
 
 
@@ -273,18 +272,4 @@ def test_score_format_survives_a_reset_between_freezing_and_certifying(fields):
     said.frozen("a", mark)
     agent.must(Reset("b", defined(decimals=1)))
     action = next_action(space, PendingWindow(), said.final, {HASH: 3}, agent.state)
-    assert action.certificate == Certificate(0, HASH, 3, ("a",), None, definition.score_format)
-
-
-def test_shard_certifies_the_frozen_order_after_a_reset_or_not_at_all():
-    (agent,) = three(defined(rule="best", windows=[{"name": "day"}]), names="a")
-    space, said = agent.space("b", TODAY), Said()
-    pending = PendingWindow(copied={D1: Copied(HASH, 0)})
-    said.frozen("a", mark_of_digest(Step.FREEZE, space, said.final, agent.state, D1, pending).said)
-    agent.must(Reset("b", defined(rule="best", order="low")))
-    action = next_action(space, pending, said.final, {HASH: 3}, agent.state, has_shards=True)
-    _, is_low, *_ = action.certificate.order
-    assert is_low is False
-    restarted = PendingWindow()
-    action = next_action(space, restarted, said.final, {HASH: 3}, agent.state, has_shards=True)
-    assert isinstance(action, Wait)
+    assert action.certificate == Certificate(0, HASH, 3, ("a",), definition.score_format)
