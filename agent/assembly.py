@@ -312,6 +312,8 @@ def _build_certifier(
     readers, scans = _open_readers(stack, store), _open_readers(stack, store)
     confirmed_ms = _confirmed_time(peers, clock)
     certifier = Certifier(peers, shards, calls, readers, scans, collector.cutoff, confirmed_ms)
+    free_min_bytes = peers.config.agent.disk_free_min_bytes
+    store.lists.missing_bytes = partial(missing_bytes, store.path.parent, free_min_bytes, 1)
     collector.shared_expiry = certifier.expiry
     collector.eraser.needs_names = certifier.converter.needs_names
     return certifier, calls

@@ -487,9 +487,16 @@ class Certifier:
                     self._pending.pop(space, None)
                     self._cutoff.finished(space)
                 return False
+            case Say(step=Step.ADOPT) if self._awaits_earlier(space, final):
+                return False
             case SumStandings() | CopyStandings() | Say():
                 self._cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
+
+    def _awaits_earlier(self, space: bytes, final: Final) -> bool:
+        """Whether an earlier version is being fetched. Adopting lets its last holder leave."""
+        missing = (each for each in final.lists if each.hash not in self.lists.of(space))
+        return not all(self.supply.has_failed(_held(space, each)) for each in missing)
 
     def _note_certificates(
         self, space: bytes, final: Final, held: Collection[bytes], state: State

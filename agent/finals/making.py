@@ -50,7 +50,8 @@ class ListMaker:
             sorts = await self._sort_all(sorting)
             is_same = all(each.basis == basis_of(placed) for each in sorts)
             if is_same and copy.fits(sum(int.from_bytes(each.total) for each in sorts)):
-                made = await run_job(partial(self._write, copy, sorting))
+                members = sum(each.members for each in sorts)
+                made = await run_job(partial(self._write, copy, sorting, members))
         except TallyringError:
             await self._release_all(shards, Release(sorting, None, ""))
             raise
@@ -68,11 +69,11 @@ class ListMaker:
             if None not in results:
                 return [each for each in results if each is not None]
 
-    def _write(self, copy: CopyStandings, sorting: Sorting, job: Job) -> Held:
+    def _write(self, copy: CopyStandings, sorting: Sorting, members: int, job: Job) -> Held:
         shards = [self._members(shard, sorting, job) for shard in range(self._shards.count)]
         header, rows = merged_list(copy, shards)
         return self._lists.add(
-            sorting.space, header, rows, lambda: self._queue.state.erased, job.rest
+            sorting.space, header, rows, lambda: self._queue.state.erased, job.rest, members=members
         )
 
     def _members(self, shard: int, sorting: Sorting, job: Job) -> Iterator[Ranked]:

@@ -172,8 +172,8 @@ class OwnPart:
             return None
         if sort.ordered is None:
             raise Unavailable("busy", sort.error)
-        total, _, lsn = sort.ordered.summed
-        return Sorted(total.to_bytes(SUM_BYTES), sort.basis, lsn)
+        total, members, lsn = sort.ordered.summed
+        return Sorted(total.to_bytes(SUM_BYTES), members, sort.basis, lsn)
 
     async def page(self, sorting: Sorting, number: int) -> list[Ranked]:
         """The next page of a sort. Raises `busy` unless it follows the previous one."""

@@ -68,9 +68,10 @@ class Sorting(NamedTuple):
 
 
 class Sorted(NamedTuple):
-    """A finished sort: the sum and `basis` of its members, and the lsn of their snapshot."""
+    """A finished sort: the sum, number and `basis` of its members, and their snapshot's lsn."""
 
     total: bytes
+    members: int
     basis: bytes
     lsn: int
 

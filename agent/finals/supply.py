@@ -154,5 +154,12 @@ class Supply:
 
     def _store(self, held: Held, source: Callable[[Held, Job], Content | None], job: Job) -> bool:
         if (content := source(held, job)) is not None:
-            self._lists.add(held.space, *content, lambda: self._queue.state.erased, job.rest, held)
+            self._lists.add(
+                held.space,
+                *content,
+                lambda: self._queue.state.erased,
+                job.rest,
+                members=held.members,
+                expected=held.hash,
+            )
         return content is not None

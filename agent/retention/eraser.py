@@ -24,6 +24,7 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
+from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
 from agent.replica.state import State
@@ -140,7 +141,11 @@ class Eraser:
                 return 0.0
             self._pass = planned, newest
         purge, state = self._pass
-        left = await self._readers.read(purge.step)
+        try:
+            left = await self._readers.read(purge.step)
+        except StoreError as error:  # a list of final standings cannot be rewritten
+            self.waits.note("purge", f"the purge failed ({error})", "check the disk")
+            raise
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
         if left.chunk is not None:
@@ -221,6 +226,7 @@ class Eraser:
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
         self._known, self._searched, self._before_cutoff = state.erased, state.lsn, None
         self.waits.clear("corrupt")
+        self.waits.clear("purge")
         if has_changes:
             self._purged = state.lsn
             self._unshown.append((self._queue.state.lsn, state.lsn))

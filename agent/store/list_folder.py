@@ -30,6 +30,7 @@ from agent.store.schema import is_damage
 FOLDER = "finals"
 UNFINISHED = "*.part"
 MEMBERS = "members.db"
+ROW_BYTES = 64  # a generous estimate, with the index
 FILE_NAME = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{64})\.(\d+)\.list")
 _FIRST_SHARD = re.compile(r"shard-0-of-\d+")
 
@@ -89,10 +90,14 @@ class ListFolder:
     """An agent's lists. Methods that take a `pace` can take long, and belong on a thread.
 
     They raise StoreError if the disk fails, and ValueError if a list is missing or corrupt.
+
+    Attributes:
+        missing_bytes: how much more disk space a file of a given size needs beside the reserve.
     """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.missing_bytes: Callable[[int], int] = lambda _size: 0
         self._uri = folder.absolute().as_uri()
         self._lock = threading.Lock()  # for changes of the folder
         self._windows: dict[str, dict[bytes, int]] = {}
@@ -152,10 +157,12 @@ class ListFolder:
             raise StoreError(f"{self.folder / name}: {error}") from error
 
     @contextmanager
-    def _unfinished(self) -> Iterator[Path]:
+    def _unfinished(self, size_bytes: int) -> Iterator[Path]:
         path = self.folder / f"{secrets.token_hex(8)}.part"
         try:
             make_folder(self.folder)
+            if missing := self.missing_bytes(size_bytes):
+                raise StoreError(f"{self.folder}: needs {missing:,} more bytes of disk space")
             yield path
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{self.folder}: cannot be written: {words_of(error)}") from error
@@ -169,13 +176,16 @@ class ListFolder:
         rows: Iterable[FinalRow],
         erasures: Callable[[], Erasures],
         pace: Paced,
-        expected: Held | None = None,
+        *,
+        members: int,
+        expected: bytes | None = None,
     ) -> Held:
         """Store a list durably, without the names that have been erased by the time it appears.
 
         Args:
             erasures: returns the newest ones.
-            expected: the rows must have its hash.
+            members: at least the number of rows, to check for disk space.
+            expected: the hash that the rows must have.
         """
         erased = erasures()
         if len(erased):
@@ -183,10 +193,10 @@ class ListFolder:
                 row.erased() if row.member is not None and erased.closed(row.member) else row
                 for row in rows
             )
-        with self._unfinished() as part:
+        with self._unfinished(members * ROW_BYTES) as part:
             with closing(sqlite3.connect(part, isolation_level=None)) as db:
                 held = write_list(db, space, header, rows, pace)
-            if expected not in (None, held):
+            if expected is not None and (expected, members) != held[1:]:
                 raise ValueError("the rows do not match the certificate")
             path = self.path(held)
             self._cover(part.name, path.name, pace)
@@ -244,7 +254,7 @@ class ListFolder:
     ) -> None:
         with self._open(name) as reader:
             if chunks := reader.erased_chunks(erased.closed, names, pace):
-                with self._unfinished() as part:
+                with self._unfinished((self.folder / name).stat().st_size) as part:
                     with closing(sqlite3.connect(part, isolation_level=None)) as db:
                         reader.copy_without(db, erased.closed, chunks, pace)
                     _publish(part, self.folder / name)

@@ -163,7 +163,14 @@ def convert_before_split(database: Path, shards: int, *, dry_run: bool) -> None:
                     numbers = range(chunk_count(held.members))
                     chunks = (old_chunk(db, *held[:2], number) or b"" for number in numbers)
                     with suppress(ValueError):  # a corrupt list is fetched from a peer
-                        lists.add(held.space, *rows_in(chunks), Erasures, unpaced, held)
+                        lists.add(
+                            held.space,
+                            *rows_in(chunks),
+                            Erasures,
+                            unpaced,
+                            members=held.members,
+                            expected=held.hash,
+                        )
     except sqlite3.Error as error:
         raise StoreError(f"{database}: {damage(error)}") from error
 

@@ -1,0 +1,121 @@
+"""Old final standings are converted across a kill, a split and a rolling upgrade."""
+
+import json
+import lzma
+import sqlite3
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+from click.testing import CliRunner
+
+from cluster.cli import main
+from cluster.commands.terminal import CommandError
+from tests.compatibility import finals_history as history
+from tests.compatibility.agent_process import FINALS, ROOT, Agent, export_release, unpack, wait_for
+from tests.compatibility.finals_history import BOARDS, FRIDAY, MONDAY, NAMES, THURSDAY, noon
+from tests.compatibility.record_finals import LAST_RELEASE
+
+
+def recorded(agent, scenario):
+    """Give an agent a recorded data folder; returns the exports that the release served."""
+    source = FINALS / LAST_RELEASE / f"{scenario}.tar.xz"
+    unpack(source, agent.data_dir)
+    document = json.loads(lzma.decompress(source.with_name(f"{scenario}.json.xz").read_bytes()))
+    return document["responses"][LAST_RELEASE]["exports"]
+
+
+def assert_served(agent, exports):
+    for url, lines in exports.items():
+        wait_for(partial(history.read, agent, url), lines)
+
+
+def old_chunks(agent):
+    chunks = 0
+    for database in agent.data_dir.glob("shard-*/tallyring.db"):
+        with closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True)) as db:
+            chunks += db.execute("SELECT count(*) FROM final_chunks").fetchone()[0]
+    return chunks
+
+
+def split(agent):
+    return CliRunner().invoke(main, f"ring split --config {agent.config}")
+
+
+def test_conversion_resumes_after_a_kill_and_must_precede_a_split(tmp_path):
+    with Agent(tmp_path, "eu", noon(THURSDAY), shards=4) as agent:
+        exports = recorded(agent, "two-shards")
+        rejected = split(agent)
+        assert (rejected.exit_code, "finals_converted" in rejected.output) == (1, True)
+    with Agent(tmp_path, "eu", noon(THURSDAY), shards=2) as agent:
+        agent.process = agent.python(
+            "-m", "agent", "--config", agent.config, start_new_session=True
+        )
+        wait_for(lambda: any(agent.data_dir.glob("finals/*.list")))
+        agent.kill()
+        assert old_chunks(agent)
+        agent.start()
+        assert_served(agent, exports)
+        wait_for(partial(old_chunks, agent), 0)
+    with Agent(tmp_path, "eu", noon(THURSDAY), shards=4) as agent:
+        assert split(agent).exit_code == 0
+        agent.start()
+        assert_served(agent, exports)
+
+
+def test_first_split_converts_the_standings_of_a_stopped_release(tmp_path):
+    with Agent(tmp_path, "eu", noon(THURSDAY), shards=2) as agent:
+        exports = recorded(agent, "one-shard")
+        assert split(agent).exit_code == 0
+        agent.start()
+        assert_served(agent, exports)
+        assert old_chunks(agent) == 0
+
+
+def test_sharded_ring_pauses_certification_until_every_agent_is_upgraded(tmp_path):
+    tree = export_release(LAST_RELEASE, tmp_path)
+    monday, thursday = (history.final("points", day) for day in (MONDAY, THURSDAY))
+    export = f"{monday}?format=jsonl"
+
+    def upgrade(agent):
+        agent.stop()
+        agent.tree = ROOT
+        agent.start()
+
+    def set_clock(day):
+        for agent in (eu, us):
+            agent.set_clock(noon(day))
+
+    with ExitStack() as stack:
+        eu = stack.enter_context(Agent(tmp_path, "eu", noon(MONDAY), tree, shards=2))
+        us = stack.enter_context(Agent(tmp_path, "us", noon(MONDAY), tree, [eu.api.url], shards=2))
+        eu.start()
+        us.start()
+        set_clock(MONDAY)
+        wait_for(lambda: len(eu.api.get("/v1/ring")["members"]), 2)
+        eu.api.send("PUT", "/v1/boards/points", BOARDS["points"])
+        history.play(eu, "points", NAMES)
+        set_clock(THURSDAY)
+        for agent in (eu, us):
+            wait_for(lambda a=agent: len(a.api.get(monday)["certificate"]["certified_at"]), 2)
+        lines = history.read(eu, export)
+
+        upgrade(eu)
+        assert_served(eu, {export: lines})
+        history.play(eu, "points", NAMES)
+        set_clock(FRIDAY)
+        wait_for(lambda: "upgraded: us" in eu.api.get("/v1/ring")["finals"]["trouble"])
+        assert history.read(eu, thursday) == history.read(us, thursday) == "not_certified"
+        with pytest.raises(CommandError) as rejected:
+            eu.api.send("POST", thursday.replace("/final", "/certify"), {"without": ["us"]})
+        assert rejected.value.document["code"] == "feature_unsupported"
+        assert history.read(us, export) == lines
+        assert old_chunks(eu)
+
+        upgrade(us)
+        for agent in (eu, us):
+            assert_served(agent, {export: lines})
+            wait_for(lambda a=agent: a.api.get(thursday)["total"], len(NAMES))
+            wait_for(partial(old_chunks, agent), 0)
+            finals = agent.api.get("/v1/ring")["finals"]
+            assert (finals["conflicts"], finals["trouble"]) == (0, "")
