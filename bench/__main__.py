@@ -20,12 +20,13 @@ from bench.catch_up import catch_up
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
 from bench.figures import Figure, show
+from bench.finals import finals
 from bench.footprint import footprint
 from bench.game import game
 from bench.groups import groups as groupings
+from bench.history import history
 from bench.imports import imports
 from bench.load import LoadError
-from bench.lookups import lookups
 from bench.match import match
 from bench.outage import outage
 from bench.profiles import profiles
@@ -51,7 +52,8 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "reads": reads,
     "groups": groupings,
     "profiles": profiles,
-    "lookups": lookups,
+    "finals": finals,
+    "history": history,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
 
@@ -77,8 +79,9 @@ def main() -> int:
         "--daily", action="store_true", help="match, expiry and peer in about two minutes"
     )
     parser.add_argument(
-        "--players", type=int, help="default 1,000,000; 200,000 in game and background"
+        "--players", type=int, help="default 1,000,000; 200,000 in game, background and finals"
     )
+    parser.add_argument("--rows", type=int, help="finals: of the larger list; default 10,000,000")
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
     parser.add_argument(
         "--compare-with",
@@ -91,7 +94,7 @@ def main() -> int:
     )
     parser.add_argument("--regions", type=int, choices=(1, 3), default=1, help="game: default 1")
     parser.add_argument(
-        "--rate", type=int, metavar="RESULTS", help="game, background: this many results per second"
+        "--rate", type=int, metavar="RESULTS", help="game, background, finals: results per second"
     )
     parser.add_argument(
         "--serial", action="store_true", help="game: only CPU per request, one at a time"
@@ -110,6 +113,7 @@ def main() -> int:
         population=preset.population if options.players is None else options.players,
         mix_population=options.players or preset.mix_population,
         seconds=preset.seconds if options.seconds is None else options.seconds,
+        final_rows=preset.final_rows if options.rows is None else options.rows,
         compare_with=options.compare_with,
         backlog=options.backlog,
         regions=options.regions,
@@ -122,6 +126,8 @@ def main() -> int:
         parser.error("--serial cannot be combined with --rate or --regions 3")
     if scale.backlog is not None and scale.backlog < 1000:
         parser.error("--backlog must be at least 1000")
+    if scale.final_rows < 1000:
+        parser.error("--rows must be at least 1000")
     if scale.population < 100 or not scale.seconds > 0:
         parser.error("--players must be at least 100, and --seconds positive")
     if scale.compare_with and not (scale.compare_with / "agent").is_dir():

@@ -1,7 +1,7 @@
 """Measures the latency of a game's mix at a fixed rate while the agent does background work.
 
 Audits, scrubs and catch-ups proceed page by page, so they run on a tenth of the players, which
-only shortens them. The flush and the certification use all players.
+only shortens them. The flush uses all players. finals.py measures certification in the same way.
 """
 
 from __future__ import annotations
@@ -15,16 +15,14 @@ from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 
-import aiohttp
 from redis.asyncio import Redis
 
-from agent.entry import rfc3339
 from bench import requests, workload
 from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
 from bench.game import target_of
 from bench.load import Clients, Load, LoadError
-from bench.mix import P99_LIMITS_MS, Mix, play
+from bench.mix import P99_LIMITS_MS, Mix, play, pooled
 from bench.scale import Scale
 from bench.workload import POLL_S, START_S, call, metric
 from cluster.local_ring.agent import LocalAgent
@@ -33,12 +31,10 @@ from cluster.local_ring.ring import LocalRing
 RESULTS_PER_S = 250
 WARM_UP_S = 1.0
 SCRUB_TURN = 5  # in multiples of `Scale.seconds`
-BATCH, HOUR_MS = 1_000, 3_600_000
-ENDED = "season:0"
 
 
 @dataclass(slots=True)
-class _Load:
+class MixLoad:
     """The mix on one agent, and the intervals of the work that is measured under it."""
 
     agent: LocalAgent
@@ -53,7 +49,7 @@ class _Load:
         stop_file = self.agent.folder / "stop-load"
         mix = Mix((target_of(self.agent),), self.players, self.rate, START_S, stop_file)
         with Clients() as clients:
-            await clients.run(bool, 0)  # start its process
+            await clients.run(pooled, ())  # start its process and import the client
             playing = asyncio.create_task(clients.run(play, mix))
             try:
                 await asyncio.sleep(WARM_UP_S)
@@ -89,19 +85,19 @@ class _Load:
 
 async def background(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure p99 during each kind of background work."""
-    for scenario in (_scrub_and_audit, _flush_and_certification, _catch_up):
+    for scenario in (_scrub_and_audit, _flush, _catch_up):
         async with AsyncExitStack() as stack:
             load = await scenario(stack, folder / scenario.__name__, scale)
         for figure in load.figures:
             yield figure
 
 
-async def _populated(ring: LocalRing, players: int, scale: Scale) -> _Load:
+async def _populated(ring: LocalRing, players: int, scale: Scale) -> MixLoad:
     await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
-    return _Load(ring[REGIONS[0]], players, scale.rate or RESULTS_PER_S)
+    return MixLoad(ring[REGIONS[0]], players, scale.rate or RESULTS_PER_S)
 
 
-async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) -> _Load:
+async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     """The daily scan of Redis repeats continuously here, on top of the usual scrub of cells."""
     settings = {"projection": {"scan_s": 1.0}}
     ring = await workload.start_ring(stack, folder, REGIONS[:1], settings=settings)
@@ -125,24 +121,12 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
     return load
 
 
-async def _flush_and_certification(stack: AsyncExitStack, folder: Path, scale: Scale) -> _Load:
-    """Wait for the flush that follows a minute of load, then close a window of all players."""
-    settings = {"keeping": {"clock_settle_s": 1.0}}  # else no window closes for ten minutes
-    ring = await workload.start_ring(stack, folder, REGIONS[:1], settings=settings)
+async def _flush(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
+    """Wait for the flush that follows a minute of load."""
+    ring = await workload.start_ring(stack, folder, REGIONS[:1])
     load = await _populated(ring, scale.mix_population, scale)
-    agent, board = load.agent, f"{load.agent.url}/v1/boards/cup"
-    end_ms = time.time_ns() // 1_000_000 - 60_000
-    window = {"name": ENDED, "start": rfc3339(end_ms - HOUR_MS), "end": rfc3339(end_ms)}
-    await call(board, "PUT", {"rule": "sum", "windows": [{**window, "grace": "1d"}]})
-    for first in range(0, load.players, BATCH):
-        entries = [
-            {"member": requests.member(n), "add": 1 + n % 10_000, "at": end_ms - 1 - n % HOUR_MS}
-            for n in range(first, min(first + BATCH, load.players))
-        ]
-        await call(f"{board}/entries", "POST", {"entries": entries})
-    await workload.drain(agent)
+    agent = load.agent
     await workload.flushed(agent)
-    session = await stack.enter_async_context(aiohttp.ClientSession())
 
     async def flushing() -> bool:
         return len(workload.segments_of(agent)) > 1
@@ -150,15 +134,9 @@ async def _flush_and_certification(stack: AsyncExitStack, folder: Path, scale: S
     async def flushed() -> bool:
         return not await flushing()
 
-    async def certified() -> bool:
-        async with session.get(f"{board}/windows/{ENDED}/final?limit=1") as response:
-            return response.status == 200
-
     async with load.running():
         await load.until("between flushes", flushing)
         await load.until("flush", flushed)
-        await call(board, "PUT", {"rule": "sum", "windows": [{**window, "grace": "0s"}]})
-        await load.until("certification", certified)
     return load
 
 
@@ -166,7 +144,7 @@ def _backlog(players: int, batches: int) -> Iterator[bytes]:
     return islice(requests.Results(workload.BOARD, workload.BATCH, players, 1).requests(), batches)
 
 
-async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> _Load:
+async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     """The loaded region returns from a partition, in which its peer accepted a backlog."""
     ring = await workload.start_ring(stack, folder, REGIONS[:2], links=True)
     load = await _populated(ring, scale.mix_population // 10, scale)

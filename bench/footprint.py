@@ -14,11 +14,9 @@ import msgpack
 import msgspec
 from redis.asyncio import Redis
 
-from agent.boards.final_rows import CHUNK_ROWS, pack_chunk, ranked_rows
+from agent.boards.final_rows import NO_HEADER, Ranked, ranked_rows
 from agent.crdt.group import division_name
-from agent.store.final_index import IndexBuilder, store_entries
-from agent.store.finals import Held
-from agent.store.schema import DERIVED
+from agent.store.final_list import write_list
 from bench import profiles, requests, workload
 from bench.figures import Figure
 from bench.load import Clients, Load
@@ -157,24 +155,18 @@ async def _read_us(
 
 
 def _final_bytes(*, is_grouped: bool) -> tuple[float, float]:
-    """Return the bytes per row of a copy of final standings, and of its index."""
+    """Return the bytes per row of a list of final standings: its chunks, and the remainder."""
     random, now_ms = Random(0), time.time_ns() // 1_000_000
-    inc, standings = random.getrandbits(60), []
+    inc, standings = random.getrandbits(60), list[Ranked]()
     for score, seat in zip(
         range(FINAL_ROWS, 0, -1), random.sample(range(FINAL_ROWS), FINAL_ROWS), strict=True
     ):
         division = division_name(b"bronze", inc, seat // 30 + 1).decode()
         member = requests.member(random.randrange(10**7)).encode()
         groups = msgpack.packb({DIVISIONS["name"]: division}) if is_grouped else None
-        standings.append((score, now_ms - random.randrange(86_400_000), member, groups))
-    copy = Held(random.randbytes(32), random.randbytes(32), FINAL_ROWS)
-    rows, index = [*ranked_rows(standings, copy.space, b"key", shared=False)], IndexBuilder(copy)
-    chunks = [pack_chunk(rows[at : at + CHUNK_ROWS]) for at in range(0, FINAL_ROWS, CHUNK_ROWS)]
-    index.add(rows)
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(f"CREATE TABLE finals (space, hash); {DERIVED}")
-        db.execute("INSERT INTO finals VALUES (?, ?)", copy[:2])
-        empty_bytes = len(db.serialize())
-        store_entries(db, copy, [*index.entries()], 0)
-        index_bytes = len(db.serialize()) - empty_bytes
-    return sum(map(len, chunks)) / FINAL_ROWS, index_bytes / FINAL_ROWS
+        standings.append((score, 0, member, now_ms - random.randrange(86_400_000), groups))
+    space = random.randbytes(32)
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        write_list(db, space, NO_HEADER, ranked_rows(standings, space, b"key", shared=False))
+        (chunk_bytes,) = db.execute("SELECT sum(length(body)) FROM chunks").fetchone()
+        return chunk_bytes / FINAL_ROWS, (len(db.serialize()) - chunk_bytes) / FINAL_ROWS

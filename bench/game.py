@@ -125,8 +125,8 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 def target_of(agent: LocalAgent) -> Target:
-    """Return the addresses of an agent with one shard."""
-    (key,) = agent.keys(f"{workload.BOARD}:{workload.SEASON['name']}")
+    """Return the addresses of an agent, with the sorted set of its shard 0."""
+    key, *_ = agent.keys(f"{workload.BOARD}:{workload.SEASON['name']}")
     return Target(agent.port, urlsplit(agent.redis_url).port or 0, key)
 
 

@@ -20,6 +20,8 @@ from random import Random
 from select import select
 from typing import NamedTuple
 
+from agent.config import SHARDS
+from agent.shards import shard_of
 from bench import requests
 from bench.load import LoadError, http_complete, percentile_ms
 from bench.workload import BOARD
@@ -138,6 +140,12 @@ def request_of(kind: str, random: Random, players: range, marker: bytes = b"") -
     return requests.http("POST", _ENTRIES, b'{"entries":[%b]}' % b",".join(results))
 
 
+def _marker(random: Random) -> bytes:
+    """Return a new name that belongs to shard 0 of any ring, so that one sorted set has all."""
+    names = iter(lambda: b"new-%012x" % random.getrandbits(48), None)
+    return next(name for name in names if shard_of(name, SHARDS[-1]) == 0)
+
+
 def serial_requests(kind: str, players: int) -> Iterable[bytes]:
     """Return endless requests of one kind, for `Load`."""
     random = Random()
@@ -216,7 +224,7 @@ class _Round:
         )
         if kind == WRITE and planned_s >= self._marker_s:
             self._marker_s = planned_s + MARKER_S
-            marker = b"new-%012x" % self._random.getrandbits(48)
+            marker = _marker(self._random)
         request = request_of(kind, self._random, region.players, marker)
         region.waiting.append(_Call(region, kind, planned_s, request, marker))
         self._send(region)

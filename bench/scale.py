@@ -12,14 +12,15 @@ class Scale:
 
     seconds: float  # the time unit of all rounds
     population: int
-    mix_population: int  # of `game` and `background`
+    mix_population: int  # of the groups that send the game's mix
+    final_rows: int  # finals: of the larger list
     compare_with: Path | None = None  # a checkout of another version
     backlog: int | None = None  # catch-up: this many results, on this version alone
     regions: int = 1  # game
-    rate: int | None = None  # game, background: this many results per second
+    rate: int | None = None  # game, background, finals: this many results per second
     serial: bool = False  # game: only the CPU time of requests that are sent one at a time
 
 
-FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000)
-QUICK = Scale(seconds=0.7, population=100_000, mix_population=100_000)
-DAILY = Scale(seconds=0.3, population=50_000, mix_population=50_000)
+FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000, final_rows=10_000_000)
+QUICK = Scale(seconds=0.7, population=100_000, mix_population=100_000, final_rows=500_000)
+DAILY = Scale(seconds=0.3, population=50_000, mix_population=50_000, final_rows=100_000)

@@ -33,6 +33,15 @@ def usage_of(pid: int) -> Usage:
     return Usage(times.user + times.system, children_s, written)
 
 
+def resident_bytes_of(pid: int) -> int:
+    """Return the resident memory of a process tree."""
+    total = 0
+    for process in _tree(pid):
+        with suppress(psutil.NoSuchProcess):
+            total += process.memory_info().rss
+    return total
+
+
 @contextmanager
 def suspended(*pids: int) -> Iterator[None]:
     """Suspend process trees, so that their background work waits for their own next turn."""

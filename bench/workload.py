@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 import aiohttp
 from redis.asyncio import Redis
@@ -20,12 +21,13 @@ from agent.crdt.cell import Row, row_of
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
 from agent.ranks.keys import Keys
+from agent.shards import shard_of
 from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
 from bench import requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
-from bench.load import Load
+from bench.load import Clients, Load
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
 from cluster.local_ring.rank_servers import start_server
@@ -45,6 +47,11 @@ POLL_S = 0.1
 MIB = 2**20
 UNFLUSHED_BYTES_MAX = 4096  # of a journal that holds no results
 SCORE_STEP, SCORES = 7_919, 10_007  # player n starts with 1 + n * SCORE_STEP % SCORES points
+
+Owns: TypeAlias = Callable[[bytes], bool]
+"""Whether a member belongs to a shard."""
+ShardRows: TypeAlias = Callable[[Path, Owns], Iterator[Row]]
+"""Yields the new rows for a shard's database."""
 
 
 def match_results(players: int, seed: int, size: int = BATCH, **options: Any) -> Load:
@@ -149,15 +156,27 @@ async def populate(ring: LocalRing, players: int, keys: int, at_ms: int) -> None
     agents = [*ring.agents.values()]
     await asyncio.gather(*map(ring.stop, ring.agents))
     for home, agent in enumerate(agents):
-        database, own = agent.data_dir / DATABASE, range(home, players, len(agents))
-        await asyncio.to_thread(fill, database, _rows(database, own, keys // len(agents), at_ms))
-        async with Redis.from_url(agent.redis_url) as redis:
-            await redis.delete(Keys().watermark)  # a rebuild is faster than following the log
+        own = range(home, players, len(agents))
+        await fill_shards(agent, partial(_rows, own, keys // len(agents), at_ms))
     await asyncio.gather(*(ring.start(name, START_S) for name in ring.agents))
     await drain(*agents)
 
 
-def _rows(database: Path, players: range, keys: int, at_ms: int) -> Iterator[Row]:
+async def fill_shards(agent: LocalAgent, rows: ShardRows) -> None:
+    """Write rows into the databases of a stopped agent, with one process per shard."""
+    with Clients(agent.shards) as clients:
+        tasks = ((rows, each, shard, agent.shards) for shard, each in enumerate(agent.databases))
+        await asyncio.gather(*(clients.run(_fill_shard, task) for task in tasks))
+    async with Redis.from_url(agent.redis_url) as redis:  # a rebuild is faster than the log
+        await redis.delete(*(Keys(shard).watermark for shard in range(agent.shards)))
+
+
+def _fill_shard(task: tuple[ShardRows, Path, int, int]) -> None:
+    rows, database, shard, shards = task
+    fill(database, rows(database, lambda name: shard_of(name, shards) == shard))
+
+
+def _rows(players: range, keys: int, at_ms: int, database: Path, owns: Owns) -> Iterator[Row]:
     state = state_in(database)
     board = state.catalog.board(BOARD)
     routes = WindowRouting(board.counted, state.marks, state.agent, at_ms).at(at_ms).open
@@ -168,12 +187,14 @@ def _rows(database: Path, players: range, keys: int, at_ms: int) -> Iterator[Row
     space, value = keys_space(BOARD, at_ms, board.generation), idempotency_record.pack(record)
     for first in range(0, keys, len(players)):
         slot = slot_of_key(Kind.RECORD, b"old-%012d" % first, inc)
-        yield from (row_of((space, name, slot, *value, inc, seq)) for name in names[: keys - first])
+        keyed = filter(owns, names[: keys - first])
+        yield from (row_of((space, name, slot, *value, inc, seq)) for name in keyed)
     slot = slot_of_replica(Kind.UP, inc)
     for route in routes:
         for number, name in zip(players, names, strict=True):
-            score = 1 + number * SCORE_STEP % SCORES
-            yield row_of((route.space, name, slot, score, at_ms, b"", inc, seq))
+            if owns(name):
+                score = 1 + number * SCORE_STEP % SCORES
+                yield row_of((route.space, name, slot, score, at_ms, b"", inc, seq))
 
 
 @dataclass(slots=True)

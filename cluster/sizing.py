@@ -90,6 +90,8 @@ class Size:
     results_a_s: peak results per second, in all regions together.
     reads_per_s: peak rank reads per second, in this region.
     disk_bytes: scores, live keys, profiles and `finals_bytes`, which includes their indexes.
+    shard_0_disk_bytes: of the machine that runs shard 0, which stores all final standings.
+    other_disk_bytes: of each other machine; 0 if no other runs a shard.
     direct_reads: game servers must read ranks from Redis, since the agents cannot serve them all.
     busy: utilization at the peak, by resource.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
@@ -107,6 +109,8 @@ class Size:
     redis_bytes: int
     disk_bytes: int
     finals_bytes: int
+    shard_0_disk_bytes: int
+    other_disk_bytes: int
     written_bytes_per_s: int
     outage_at_peak_s: int
     outage_at_mean_s: int
@@ -170,6 +174,8 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     finals_bytes = final_rows * (
         costs.final_bytes + costs.final_index_bytes + load.groupings * costs.group_final_bytes
     )
+    live_bytes = scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk
+    machine_bytes = live_bytes * math.ceil(shards / machines) / shards
     spare_keys = shards * load.facts_max - live_keys
     return Size(
         results_a_s=results_per_s,
@@ -179,10 +185,10 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         machines=machines,
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
-        disk_bytes=round(
-            scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk + finals_bytes
-        ),
+        disk_bytes=round(live_bytes + finals_bytes),
         finals_bytes=round(finals_bytes),
+        shard_0_disk_bytes=round(machine_bytes + finals_bytes),
+        other_disk_bytes=round(machine_bytes) if min(shards, machines) > 1 else 0,
         written_bytes_per_s=round(written),
         outage_at_peak_s=round(spare_keys / results_per_s),
         outage_at_mean_s=round(spare_keys / results_per_s * PEAK),

@@ -98,6 +98,8 @@ def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload
     for row in rows_of(found):
         made.add_row(*row)
     show_table(made)
+    if found.shards > 1:
+        say("All final standings are stored on the machines that run shard 0.")
     if found.direct_reads:
         say("This size requires direct reads from Redis: the agents cannot serve so many reads.")
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
@@ -113,6 +115,10 @@ def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload
 
 def rows_of(found: Size) -> list[tuple[str, str]]:
     """The size as rows of a table."""
+    by_machine = [
+        ("disk of the machine with shard 0", gigabytes(found.shard_0_disk_bytes)),
+        ("disk of each other machine", gigabytes(found.other_disk_bytes)),
+    ]
     return [
         ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
         ("peak rank reads per second, this region", f"{found.reads_per_s:,.0f}"),
@@ -123,6 +129,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("agent memory", gigabytes(found.agents_bytes)),
         ("disk", gigabytes(found.disk_bytes)),
         ("of which final standings", gigabytes(found.finals_bytes)),
+        *(by_machine if found.other_disk_bytes else ()),
         ("peak disk writes", f"{found.written_bytes_per_s / 1e6:,.1f} MB/s"),
     ]
 

@@ -1,0 +1,180 @@
+"""Measures certification on four shards, and lookups in the list that it makes.
+
+CPU time and memory are measured without other load, in a window that has left Redis. The game's
+mix would add its own CPU time and slow certification severalfold, so it has a separate run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from agent.crdt.cell import Row, row_of
+from agent.crdt.slot import Kind, slot_of_replica
+from agent.entry import rfc3339
+from bench import requests, workload
+from bench.background import RESULTS_PER_S, MixLoad
+from bench.figures import Aim, Figure
+from bench.filling import state_in
+from bench.load import Clients, Load, LoadError
+from bench.scale import Scale
+from bench.usage import resident_bytes_of, usage_of
+from bench.workload import MIB, SCORE_STEP, SCORES, call
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.ring import LocalRing
+
+AGENT, BOARD, WINDOW = "bench", "cup", "season:0"
+SHARDS = 4
+HOUR_MS = 3_600_000
+POLL_S = 0.25
+ROUNDS, NAMES = 3, 20_000
+RANK = f"/v1/boards/{BOARD}/entries/{{}}?window={WINDOW}"
+LOOKUP = f"/v1/boards/{BOARD}/windows/{WINDOW}/final/{{}}"
+
+
+class _Certification(NamedTuple):
+    """What all processes of an agent needed from their start until they served a list."""
+
+    cpu_s: float
+    peak_bytes: int
+    seconds: float
+
+
+async def finals(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure the cost of a row, the game's latency meanwhile, and the cost of a lookup."""
+    rows, few = scale.final_rows, scale.final_rows // 10
+    small, large = [await _certify(folder / str(each), each) for each in (few, rows)]
+    name, other = f"certification of {rows:,} rows", f"{few:,} rows"
+    yield Figure(
+        f"{name}, CPU per row",
+        "µs",
+        (large.cpu_s * 1e6 / rows,),
+        Aim(60, at_least=False),
+        {other: (small.cpu_s * 1e6 / few,)},
+        note=f"all processes of {SHARDS} shards, including their start",
+    )
+    yield Figure(
+        f"{name}, peak memory",
+        "MiB",
+        (large.peak_bytes / MIB,),
+        Aim(1.5, at_least=False),
+        {other: (small.peak_bytes / MIB,)},
+        other,
+    )
+    yield Figure(f"{name}, duration", "s", (large.seconds,), beside={other: (small.seconds,)})
+    async with AsyncExitStack() as stack:
+        load = await _certify_under_mix(stack, folder / "mix", scale)
+        for figure in load.figures:
+            yield figure
+        for connections in (1, 64):
+            yield await _lookup_cost(load.agent, load.players, connections, scale)
+
+
+def score_rows(
+    windows: list[str], members: int, database: Path, owns: workload.Owns
+) -> Iterator[Row]:
+    """Yield a score for each member in some windows of `BOARD`. Many of them are tied."""
+    state = state_in(database)
+    board, slot = state.catalog.board(BOARD), slot_of_replica(Kind.UP, state.inc)
+    for window in windows:
+        placed = board.place(board.resolve(window, time.time_ns() // 1_000_000))
+        space, start_ms, inc, seq = placed.space, placed.window.start_ms, state.inc, state.seq + 1
+        for number in range(members):
+            if owns(name := requests.member(number).encode()):
+                score, at_ms = 1 + number * SCORE_STEP % SCORES, start_ms + number % HOUR_MS
+                yield row_of((space, name, slot, score, at_ms, b"", inc, seq))
+
+
+async def start_closing(ring: LocalRing) -> None:
+    """Start the agent without the ten minutes in which it would close no window."""
+    ring.change(AGENT, "keeping", "clock_settle_s", 1.0)
+    await ring.start(AGENT, workload.START_S)
+
+
+def _definition(end_ms: int, **options: str) -> dict[str, object]:
+    bounds = {"start": rfc3339(end_ms - HOUR_MS), "end": rfc3339(end_ms)}
+    return {"rule": "sum", "windows": [{"name": WINDOW, **bounds, **options}]}
+
+
+async def _filled(
+    stack: AsyncExitStack, folder: Path, definition: object, rows: int, players: int = 0
+) -> LocalRing:
+    """Return a stopped agent with the window's scores, and with the game's players."""
+    ring = await workload.start_ring(stack, folder, (AGENT,), settings={"ring": {"shards": SHARDS}})
+    await call(f"{ring[AGENT].url}/v1/boards/{BOARD}", "PUT", definition)
+    if players:
+        await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
+    await ring.stop(AGENT)
+    await workload.fill_shards(ring[AGENT], partial(score_rows, [WINDOW], rows))
+    return ring
+
+
+async def _is_certified(agent: LocalAgent, rows: int) -> bool:
+    items = (await call(f"{agent.url}/v1/finals?board={BOARD}"))["finals"]
+    if items and items[0]["members"] != rows:
+        raise LoadError(f"{items[0]['members']:,} rows were certified instead of {rows:,}")
+    return bool(items)
+
+
+async def _certify(folder: Path, rows: int) -> _Certification:
+    definition = _definition(time.time_ns() // 1_000_000 - HOUR_MS, grace="0s", keep="1s")
+    async with AsyncExitStack() as stack:
+        ring = await _filled(stack, folder, definition, rows)
+        began_s = time.monotonic()
+        await start_closing(ring)
+        pid = workload.pid_of(ring[AGENT])
+        peak_bytes = resident_bytes_of(pid)
+        async with asyncio.timeout(2 * workload.START_S):
+            while not await _is_certified(ring[AGENT], rows):
+                peak_bytes = max(peak_bytes, resident_bytes_of(pid))
+                await asyncio.sleep(POLL_S)
+        return _Certification(_cpu_s(ring[AGENT]), peak_bytes, time.monotonic() - began_s)
+
+
+async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
+    end_ms, players = time.time_ns() // 1_000_000 - HOUR_MS, scale.mix_population
+    ring = await _filled(stack, folder, _definition(end_ms, grace="1d"), players, players)
+    await start_closing(ring)
+    load = MixLoad(ring[AGENT], players, scale.rate or RESULTS_PER_S)
+    await workload.drain(load.agent)
+    await call(load.agent.url + RANK.format(requests.member(0)))  # waits for the window's rebuild
+    async with load.running():
+        await call(f"{load.agent.url}/v1/boards/{BOARD}", "PUT", _definition(end_ms, grace="0s"))
+        await load.until("certification", partial(_is_certified, load.agent, players))
+    return load
+
+
+def _reads_of(path: str, members: int, seed: int) -> list[bytes]:
+    random = Random(seed)
+    names = (requests.member(random.randrange(members)) for _ in range(NAMES))
+    return [requests.http("GET", path.format(name)) for name in names]
+
+
+async def _lookup_cost(agent: LocalAgent, members: int, connections: int, scale: Scale) -> Figure:
+    """Alternate between lookups and rank reads of the same members in the same window."""
+    costs_us: dict[str, list[float]] = {LOOKUP: [], RANK: []}
+    with Clients() as clients:
+        for seed in range(ROUNDS):
+            for path, values in costs_us.items():
+                load, before_s = Load(_reads_of, (path, members, seed), connections), _cpu_s(agent)
+                driven = await clients.drive(load.at(agent.port, scale.seconds))
+                values.append((_cpu_s(agent) - before_s) * 1e6 / driven.requests)
+    return Figure(
+        f"CPU per certified lookup among {members:,}, {connections} at a time",
+        "µs",
+        tuple(costs_us[LOOKUP]),
+        Aim(2, at_least=False),
+        {"rank read": tuple(costs_us[RANK])},
+        "rank read",
+    )
+
+
+def _cpu_s(agent: LocalAgent) -> float:
+    usage = usage_of(workload.pid_of(agent))
+    return usage.main_s + usage.children_s
