@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import sys
+import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
@@ -243,9 +245,22 @@ def plural(number: int, what: str) -> str:
     return f"{number:,} {what}" if number == 1 else f"{number:,} {what}s"
 
 
+# Text that `isprintable` rejects: the joiners of Persian, Indic scripts and emoji, Mongolian's
+# vowel separator, emoji that are newer than Python's Unicode tables, and the tags of flags.
+_SPELLING = re.compile(r"[\u200c\u200d\u180e\U0001f000-\U0001faff\U000e0020-\U000e007f]")
+
+
 def safe(text: str) -> str:
-    """A text from outside, safe for a terminal: control characters are escaped."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+    """Escape the control, direction and invisible characters of untrusted text for a terminal."""
+    return "".join(c if _is_plain(c) else c.encode("unicode_escape").decode() for c in text)
+
+
+def _is_plain(character: str) -> bool:
+    return (
+        character.isprintable()
+        or unicodedata.category(character) == "Zs"
+        or _SPELLING.match(character) is not None
+    )
 
 
 _UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
