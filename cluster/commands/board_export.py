@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 @click.argument("board")
 @output_option
 @click.option(
-    "--window", default="all", show_default=True, help="Window ID, name or previous:NAME."
+    "--window",
+    help="Window ID, name or previous:NAME. Default: all, or else the board's first window; with"
+    " --final, its first window that is certified.",
 )
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option("--generation", type=click.IntRange(0), help="With --final: board generation.")
@@ -33,7 +35,7 @@ def export_board(
     api: Api,
     board: str,
     output: Path,
-    window: str,
+    window: str | None,
     final: bool,
     profiles: str | None,
     **query: int | None,
@@ -44,10 +46,11 @@ def export_board(
     are known to be missing from the file.
     """
     from cluster.commands.final_export import ExportError
-    from cluster.commands.transfer.exporting import export_final, export_live
+    from cluster.commands.transfer.exporting import default_window, export_final, export_live
 
     if not final and any(value is not None for value in query.values()):
         raise click.UsageError("--generation and --version require --final")
+    window = window or default_window(api, board, final=final)
     try:
         with replacing(output) as draft, progress_bar() as progress:
             if final:

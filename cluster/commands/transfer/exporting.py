@@ -48,6 +48,13 @@ class Exported:
     clamped: int = 0
 
 
+def default_window(api: Api, board: str, *, final: bool) -> str:
+    """`all`, or the first window with final standings; failing that, the board's default."""
+    windows = api.get(f"/v1/boards/{segment(board)}")["definition"]["windows"]
+    preferred = (w for w in windows if (w.get("certify") if final else w["name"] == "all"))
+    return str(next(preferred, windows[0])["name"])
+
+
 def export_live(
     api: Api, board: str, window: str, output: Path, progress: Progress, profiles: str | None = None
 ) -> Exported:
