@@ -6,7 +6,7 @@ integers, so that every region and every verifier assigns the same band.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -45,6 +45,12 @@ class Band(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
             return position <= (self.top or self.bottom or 0)
         return position * 100 * _PERCENT_UNITS <= round(percent * _PERCENT_UNITS) * total
 
+    def covers(self, other: Band) -> bool:
+        """Whether this range contains the other for every number of members."""
+        return 100 in (self.top_percent, self.bottom_percent) or any(
+            0 < (getattr(other, bound) or 0) <= (getattr(self, bound) or 0) for bound in _BOUNDS
+        )
+
 
 Bands: TypeAlias = Annotated[
     tuple[Band, ...], msgspec.Meta(extra_json_schema={"maxItems": BANDS_MAX})
@@ -57,6 +63,17 @@ def band_of(bands: Sequence[Band], rank: int, total: int) -> str | None:
         if band.contains(rank, total):
             return band.name
     return None
+
+
+def band_warnings(bands: Sequence[Band], field: str = "bands") -> Iterator[str]:
+    """Describe each band that never matches because an earlier one covers it."""
+    for index, band in enumerate(bands):
+        if earlier := next((each for each in bands[:index] if each.covers(band)), None):
+            yield (
+                f"{field}[{index}]: {band.name!r} never matches, because {earlier.name!r} comes"
+                " first and covers all its ranks. Every band counts from the first or last rank,"
+                " so list the narrowest first, as in top 1, top 4, top 10"
+            )
 
 
 def checked_bands(bands: Sequence[Band] | None, field: str = "bands") -> tuple[Band, ...] | None:

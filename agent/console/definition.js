@@ -147,13 +147,15 @@ function AddLimits({ limits, columns, set }) {
         set=${(value) => set(withField(limits, bound, column ? withField(limits?.[bound], column, value) : value))} />`));
 }
 
-function Preview({ result: { board, changes = [], changed, created, definition }, isNew, reset, save }) {
+function Preview({ result, isNew, reset, save }) {
+  const { board, changes = [], changed, created, definition, warnings = [] } = result;
   if (isNew && !created) {
     return html`<article class="problem" role="alert">
       The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
     </article>`;
   }
-  if (!changed) return html`<article role="status">Nothing would change.</article>`;
+  const alerts = warnings.map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
+  if (!changed) return html`<article role="status"><p>Nothing would change.</p>${alerts}</article>`;
   let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
   if (created) [what, button] = [`${board} will be created in every region.`, "Define"];
   if (reset) {
@@ -170,6 +172,7 @@ function Preview({ result: { board, changes = [], changed, created, definition }
     ${created && html`<p>${definitionWords(definition)}</p>`}
     ${changes.length > 0
       && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks labeled />`}
+    ${alerts}
     <div class="actions">
       <button class=${reset ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
         ${button} ${board}</button>

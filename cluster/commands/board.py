@@ -27,6 +27,7 @@ from cluster.commands.terminal import (
     is_interactive,
     plural,
     safe,
+    say,
     yes_option,
 )
 
@@ -200,6 +201,7 @@ def list_boards(api: Api) -> None:
 def show(api: Api, name: str) -> None:
     """Show board NAME and any overruled definitions."""
     answer = api.get(f"/v1/boards/{segment(name)}")
+    _warn(answer)
     api.show(answer, lambda: _one(answer))
 
 
@@ -227,6 +229,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
             f"\n'define' resets omitted options; 'tallyring board update {name}' changes only"
             " those that you name"
         )
+    _warn(answer)
     api.show(answer, lambda: _changed(answer, dry_run) + warning + _coarse_ties(answer))
 
 
@@ -277,6 +280,7 @@ def update(
     answer = api.send("PATCH", path, patch, {"preview": "true"} if dry_run else {}, headers=headers)
     lines = (_changed(answer, dry_run), *(() if dry_run else _changes(answer)))
     warnings = _left_out(before, answer, dry_run) + _coarse_ties(answer)
+    _warn(answer)
     api.show(answer, lambda: "\n".join(lines) + warnings)
 
 
@@ -304,10 +308,12 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
             " certified yet would get no final standings"
         )
         if dry_run:
+            _warn(planned)
             _would(api, name, what, _changes(planned))
             return
         confirm("\n".join((f"{name}{_sizes(api, name)} would {what}.", *_changes(planned))))
     answer = api.send("POST", path, definition)
+    _warn(answer)
     api.show(answer, lambda: _changed(answer, False))
 
 
@@ -483,6 +489,11 @@ def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:
         f"\n{', '.join(gone)}: {are} removed, with their ranks. A window that is added again"
         " starts empty at its next boundary; 'all' and a running season cannot be added again"
     )
+
+
+def _warn(answer: dict[str, Any]) -> None:
+    for warning in answer.get("warnings", ()):
+        say(f"warning: {safe(warning)}", err=True)
 
 
 def _coarse_ties(answer: dict[str, Any]) -> str:

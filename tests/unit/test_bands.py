@@ -1,10 +1,12 @@
 """Bands: exact boundaries against the oracle, the normal form, and invalid input."""
 
+from itertools import product
+
 import msgspec
 import pytest
 from tallyring.redis.bands import band_of as reader_band
 
-from agent.boards.bands import Band, band_of, checked_bands
+from agent.boards.bands import Band, band_of, band_warnings, checked_bands
 from agent.errors import Refused
 from cluster.expected_rewards import expected_band
 
@@ -65,3 +67,14 @@ def test_invalid_band_names_field_and_limit(band, field, limit):
 def test_number_of_bands_is_limited():
     with pytest.raises(Refused, match=r"bands: 17 .* 16"):
         parsed(*[{"name": "x", "top": 1}] * 17)
+
+
+def test_a_band_gets_a_warning_exactly_if_it_never_matches():
+    bounds = [{bound: n} for bound in ("top", "bottom") for n in (1, 4)]
+    bounds += [{bound: n} for bound in ("top_percent", "bottom_percent") for n in (10, 50, 100)]
+    for first, second in product(bounds, repeat=2):
+        documents = [{"name": "first", **first}, {"name": "second", **second}]
+        places = ((rank, total) for total in range(1, 60) for rank in range(1, total + 1))
+        matches = any(expected_band(documents, *place) == "second" for place in places)
+        fields = [text.partition(":")[0] for text in band_warnings(parsed(*documents))]
+        assert fields == ([] if matches else ["bands[1]"]), documents

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.bands import Band
+from agent.boards.bands import Band, band_warnings
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
 from agent.boards.groupings import Grouping
@@ -122,7 +122,7 @@ class BoardAnswer(msgspec.Struct):
 
     Reading a single board also returns `overruled`. Defining or resetting one also returns
     `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
-    definition was modified.
+    definition was modified. `warnings` is present if the definition has bands that never match.
     """
 
     board: str
@@ -137,6 +137,7 @@ class BoardAnswer(msgspec.Struct):
     created: bool | UnsetType = UNSET
     changes: list[FieldChange] | UnsetType = UNSET
     preview: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:
@@ -151,7 +152,15 @@ def describe(board: Board, now_ms: int) -> BoardAnswer:
         score=_effective_range(board.definition),
         windows=windows_of(board, now_ms),
         overruled=UNSET,
+        warnings=_warnings(board.definition) or UNSET,
     )
+
+
+def _warnings(definition: Definition) -> list[str]:
+    warnings = [*band_warnings(definition.bands or ())]
+    for index, grouping in enumerate(definition.groups or ()):
+        warnings += band_warnings(grouping.bands or (), f"groups[{index}].bands")
+    return warnings
 
 
 def _effective_range(definition: Definition) -> EffectiveRange:

@@ -209,3 +209,18 @@ async def test_wall_clock_times_around_daylight_saving(api, page, wall, instant)
         "async wall => (await import('/console/zones.js')).fromWallClock(wall, 'Europe/Berlin')"
     )
     assert await page.evaluate(convert, wall) == instant
+
+
+async def test_preview_warns_of_a_band_that_never_matches(api, page):  # noqa: F811
+    await open_form(page, api)
+    await fill(page, {"Name": "medals"})
+    for number, (name, ranks) in enumerate((("finalist", "100"), ("winner", "1")), 1):
+        await page.get_by_label("Add band").click()
+        await fill(part(page, f"band {number}"), {"Band": name, "Ranks": ranks})
+    preview = page.get_by_role("button", name="Preview", exact=True)
+    await preview.click()
+    await expect(page.get_by_role("alert")).to_contain_text("bands[1]: 'winner'")
+    await part(page, "band 2").get_by_role("button", name="Move up").click()
+    await preview.click()
+    await expect(page.get_by_role("button", name="Define medals")).to_be_visible()
+    await expect(page.get_by_role("alert")).to_have_count(0)

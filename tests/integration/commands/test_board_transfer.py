@@ -499,6 +499,36 @@ async def test_failed_group_read_is_not_exported_as_no_group(regions, cli, file,
     assert (failures, read_csv(file)[0]["groups.a-b"]) == ([], "x")
 
 
+async def test_bands_that_never_match_are_named(cli):
+    medals = [f"--band={name},top=4,group=league" for name in ("gold", "silver", "bronze")]
+    options = ["--rule=sum", "--group=league", "--band=a,top=100", "--band=b,top=1", *medals]
+    warnings = (await cli.answers("board", "define", "medals", *options))["warnings"]
+    fields = [text.partition(":")[0] for text in warnings]
+    assert fields == ["bands[1]", "groups[0].bands[1]", "groups[0].bands[2]"]
+    for command, *rest in (
+        ("define", *options),
+        ("update", "--ties=shared"),
+        ("reset", "--dry-run"),
+        ("reset",),
+        ("show",),
+    ):
+        output = await cli.says("board", command, "medals", *rest)
+        assert all(f"warning: {text}" in output for text in warnings)
+    fixed = ("--band=b,top=1", "--band=a,top=100", "--remove-group=league")
+    assert "warnings" not in await cli.answers("board", "update", "medals", *fixed)
+
+
+@pytest.mark.parametrize(("other", "exported"), [("all", "all"), ("week", "day:2026-11-30")])
+async def test_export_defaults_to_all_or_the_first_window(regions, cli, file, other, exported):
+    board = f"default-{other}"
+    await regions.define(board, rule="sum", windows=[{"name": "day"}, {"name": other}])
+    await regions.write("a", board, member="ann", add=1)
+    await settled(regions.ring)
+    summary = await cli.answers("board", "export", board, "--output", file)
+    assert (summary["window"], summary["rows"]) == (exported, 1)
+    assert "not_certified" in await cli.fails("board", "export", board, "--output", file, "--final")
+
+
 async def test_final_standings_export_and_never_change(regions, cli, file, tmp_path):
     windows = [{"name": "hour"}]
     await regions.define("hourly", rule="best", decimals=1, ties="first", windows=windows)
