@@ -32,6 +32,7 @@ from agent.api.queries import (
     FORMAT,
     GENERATION,
     GROUP,
+    KEEP_DATA,
     KEY_CODES,
     LIMIT,
     LOCAL_SHARD,
@@ -504,7 +505,7 @@ _PROFILES = (
         body="batch",
         body_bytes_max=BATCH_BYTES_MAX,
         adapter=with_data,
-        query=(PARTIAL,),
+        query=(PARTIAL, KEEP_DATA),
         codes=PROFILE_CODES,
     ),
     Route(

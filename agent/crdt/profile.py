@@ -52,6 +52,15 @@ def pack(name: str, data: Any) -> bytes:
     return _PAIR + packed_name + (body.pack(data, "data", DATA_BYTES_MAX) or _NIL)
 
 
+def with_data_of(current: bytes, packed: bytes) -> bytes:
+    """A profile that has no data, with the data of the `current` one; any other as it is."""
+    try:
+        new, old = _decode_body(packed), _decode_body(current)
+    except (msgspec.MsgspecError, TypeError, ValueError, RecursionError):  # deleted or unreadable
+        return packed
+    return pack(new.name, old.data) if new.data is None else packed
+
+
 def as_json(packed: bytes) -> bytes | None:
     """The `Profile` in a cell's body as JSON; None if it is deleted or unreadable."""
     try:

@@ -30,6 +30,8 @@ TOGETHER_MAX = 32  # requests per script call
 
 SHARD_SET_PROFILES: ShardCall[list[ProfileChange], ImportReceipt]
 SHARD_SET_PROFILES = ShardCall("set_profiles", list[ProfileChange], ImportReceipt, writes=True)
+SHARD_SET_NAMES: ShardCall[list[ProfileChange], ImportReceipt]
+SHARD_SET_NAMES = ShardCall("set_names", list[ProfileChange], ImportReceipt, writes=True)
 SHARD_PROFILES: ShardCall[list[bytes], list[bytes | None]]
 SHARD_PROFILES = ShardCall("profiles", list[bytes], list[bytes | None], is_read=True)
 
@@ -37,16 +39,19 @@ _Profiles = list[Profile | None]
 decode_profile = msgspec.json.Decoder(Profile).decode
 
 
-async def set_profiles(region: Region, changes: Sequence[ProfileChange]) -> ImportReceipt:
+async def set_profiles(
+    region: Region, changes: Sequence[ProfileChange], *, keep_data: bool = False
+) -> ImportReceipt:
     """Store profiles. Those of a failed shard are listed as refused, unless every shard fails."""
     shards, parts = region.shards, defaultdict[int, list[ProfileChange]](list)
     for change in changes:
         parts[shards.of(change.member.decode())].append(change)
     order = sorted(parts) or [shards.own]
+    call = SHARD_SET_NAMES if keep_data else SHARD_SET_PROFILES
     calls = (
-        _set_here(region, parts[shard])
+        _set_here(region, parts[shard], keep_data=keep_data)
         if shard == shards.own
-        else SHARD_SET_PROFILES.ask(shards, shard, parts[shard])
+        else call.ask(shards, shard, parts[shard])
         for shard in order
     )
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
@@ -66,11 +71,22 @@ async def set_profiles(region: Region, changes: Sequence[ProfileChange]) -> Impo
     return ImportReceipt(summary, position, least_fresh([receipt.fresh for receipt in receipts]))
 
 
+@SHARD_SET_NAMES
+async def _set_names_here(region: Region, changes: list[ProfileChange]) -> ImportReceipt:
+    return await _set_here(region, changes, keep_data=True)
+
+
 @SHARD_SET_PROFILES
-async def _set_here(region: Region, changes: list[ProfileChange]) -> ImportReceipt:
+async def _set_profiles_here(region: Region, changes: list[ProfileChange]) -> ImportReceipt:
+    return await _set_here(region, changes, keep_data=False)
+
+
+async def _set_here(
+    region: Region, changes: list[ProfileChange], *, keep_data: bool
+) -> ImportReceipt:
     summary, state = Imported(), region.queue.state
     for start in range(0, len(changes), COMMIT_ROWS_MAX):
-        operation = SetProfiles(changes[start : start + COMMIT_ROWS_MAX])
+        operation = SetProfiles(changes[start : start + COMMIT_ROWS_MAX], keep_data)
         try:
             receipt = await region.queue.submit(operation)
         except Refused as error:

@@ -29,9 +29,13 @@ class ProfileChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SetProfiles(Operation):
-    """Apply profile writes in order. Those of erased members are listed as refused."""
+    """Apply profile writes in order. Those of erased members are listed as refused.
+
+    keep_data: a profile without data keeps the stored data.
+    """
 
     changes: Sequence[ProfileChange]
+    keep_data: bool = False
 
     from_client = True
 
@@ -48,12 +52,14 @@ class SetProfiles(Operation):
         """Write each cell, even with unchanged content: it must win over unseen earlier writes."""
         batch.state.ring.require(PROFILES)
         outcome = Imported()
-        for position, member, packed, at_ms in self.changes:
+        for position, member, given, at_ms in self.changes:
             if batch.erased(member):
                 outcome.refused.append(entry_error(position, MemberErased()))
                 continue
             key = profile.profile_key(member)
-            current = batch.value(key)
+            current, packed = batch.value(key), given
+            if self.keep_data and current is not None:
+                packed = profile.with_data_of(current[2], given)
             value = profile.written(current, packed, at_ms, batch.now_ms)
             if current is None or value > current:
                 batch.write(key, value)

@@ -205,9 +205,13 @@ async def delete_profile(context: Context, request: DeleteProfile) -> ProfileRec
 
 
 class SetProfileBatch(Request):
-    """Profiles of several members. `partial` and `data_format` are as in `WriteRequest`."""
+    """Profiles of several members. `partial` and `data_format` are as in `WriteRequest`.
+
+    keep_data: a profile without `data` keeps the data that this agent has.
+    """
 
     batch: ProfileBatch
+    keep_data: bool = False
     partial: bool = False
     data_format: str = "application/json"
 
@@ -241,7 +245,7 @@ async def set_profile_batch(context: Context, request: SetProfileBatch) -> Profi
         first.field = f"profiles[{invalid[0].index}].{first.field}"
         first.errors = tuple(invalid[:BATCH_ERRORS_SHOWN_MAX])
         raise first
-    summary, position, fresh = await set_profiles(services, changes)
+    summary, position, fresh = await set_profiles(services, changes, keep_data=request.keep_data)
     refused = entry_problems(sorted([*invalid, *summary.refused], key=lambda each: each.index))
     return ProfileSummary(
         summary.imported, summary.unchanged, summary.superseded, refused, position, *fresh
