@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
+from itertools import product
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Group, Note, ReadSet, Standing, errors_of
@@ -17,7 +18,7 @@ from agent.crdt.adjustment import (
     Adjustment,
     adjustment_in,
 )
-from agent.crdt.cell import MemberKey
+from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
 from agent.entry import Entry, Score, name_bytes, time_ms
@@ -34,7 +35,7 @@ from agent.replica.corrections import (
 )
 from agent.replica.entries import Write, take_effect
 from agent.replica.features import IMPORTED_DATA
-from agent.replica.grouping import GroupWriter, count_entries
+from agent.replica.grouping import GroupWriter, Named, count_entries
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
@@ -104,11 +105,13 @@ class ImportScores(_Import):
             except Refused as error:
                 summary.refused += errors_of([(index, error)])
                 continue
-            moved = [
-                assigner.assign(space, entry.member.encode(), each, None, imports=not self.replace)
-                for each in named
-            ]
-            if any(moved) and summary.unchanged > unchanged:
+            member, moved = entry.member.encode(), False
+            for each in named:
+                moved |= assigner.assign(space, member, each, None, imports=not self.replace)
+            cells = (((space, member, each[1]), each) for each in named)
+            if not all(_is_in(assigner.values.get(k) or batch.value(k), g) for k, g in cells):
+                summary.groups_kept.append(index)
+            if moved and summary.unchanged > unchanged:
                 summary.unchanged -= 1
                 summary.imported += 1
         if not self.dry_run:
@@ -172,6 +175,13 @@ class ImportScores(_Import):
             batch.write((*owner, known.since_slot), value)
 
 
+def _is_in(cell: Value | None, named: Named) -> bool:
+    """Whether a member's cell holds the named group, or a division of the named tier."""
+    grouping, _, group = named
+    current = b"" if cell is None else cell[2]
+    return group == (current if grouping.size is None else current.rpartition(b"/")[0])
+
+
 def _live_standing(
     batch: WriteBatch, board: Board, owner: MemberKey, known: Adjustment | None
 ) -> Standing | None:
@@ -209,24 +219,34 @@ class ImportResults(_Import):
         group, writer = self.group, batch.writer()
         board = results_board(batch.state, group.board)
         effect = count_entries(board, group, batch, writer, batch.state.hlc)
-        if not self.dry_run:
-            take_effect(batch, effect)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
         codes = {error.index: error.code for error in summary.refused}
         changed = {member for _, member, _ in effect.values}
+        checker = GroupWriter(board, batch, writer)
         for place, (_, member, routes) in enumerate(writer.routed(board, group.entries)):
             code, note = codes.get(group.indexes[place]), effect.notes.get(place) or Note()
             if routes.closed and code in (None, "window_closed"):
                 closed.update(route.window for route in routes.closed if route.shown)
             if code is not None:
                 continue
+            given, is_moved, is_kept = group.entries[place].groups, False, False
+            for named, route in product(checker.checked(given), routes.open) if given else ():
+                key = (route.space, member, named[1])
+                before = batch.value(key)
+                is_applied = _is_in(effect.values.get(key, before), named)
+                is_moved |= is_applied and not _is_in(before, named)
+                is_kept |= not is_applied
+            if is_kept:
+                summary.groups_kept.append(group.indexes[place])
             if note.superseded and len(note.superseded) == sum(r.shown for r in routes.open):
                 summary.superseded += 1
-            elif note.counted_ms is not None or member not in changed:
+            elif not is_moved and (note.counted_ms is not None or member not in changed):
                 summary.unchanged += 1
             else:
                 summary.imported += 1
         summary.closed = dict(closed)
+        if not self.dry_run:
+            take_effect(batch, effect)
         return summary
 
 

@@ -72,6 +72,7 @@ class Imported:
     closed: dict[str, int] = field(default_factory=dict)
     refused: list[EntryError] = field(default_factory=list)
     repeats_live: list[int] = field(default_factory=list)
+    groups_kept: list[int] = field(default_factory=list)
 
     def add(self, other: Imported) -> None:
         """Include the outcome of further rows."""
@@ -80,6 +81,7 @@ class Imported:
         self.superseded += other.superseded
         self.refused += other.refused
         self.repeats_live += other.repeats_live
+        self.groups_kept += other.groups_kept
         for window, rows in other.closed.items():
             self.closed[window] = self.closed.get(window, 0) + rows
 

@@ -66,6 +66,9 @@ class ImportSummary(msgspec.Struct):
     `repeats_live` lists the indexes of rows that equal a member's total and time in a `sum` window
     where it has entries. Such rows come from an export of that window, and importing them without
     `replace` counts the entries twice.
+
+    `groups_kept` lists the indexes of rows whose member stays in another group or tier than the row
+    names, because it is already seated or another entry takes precedence.
     """
 
     board: str
@@ -77,6 +80,7 @@ class ImportSummary(msgspec.Struct):
     closed: dict[str, int]
     refused: list[EntryProblem]
     repeats_live: list[int]
+    groups_kept: list[int]
     position: str
     as_of: AsOf
     max_lag_ms: int | None
@@ -164,6 +168,7 @@ async def _import(
         closed=summary.closed,
         refused=entry_problems(summary.refused),
         repeats_live=sorted(summary.repeats_live),
+        groups_kept=sorted(summary.groups_kept),
         position=position,
         **fresh._asdict(),
     )

@@ -108,6 +108,7 @@ class Imported:
     superseded: rows that lost to a correction, or to a better or newer score.
     closed: by window ID, the number of results that missed this closed window.
     refused: the error of each rejected row, by its 0-based index in the input.
+    groups_kept: the indexes of rows whose member stays in another group or tier than they name.
     """
 
     window: str | None = None
@@ -116,6 +117,7 @@ class Imported:
     superseded: int = 0
     closed: dict[str, int] = field(default_factory=dict)
     refused: dict[int, Refused] = field(default_factory=dict)
+    groups_kept: list[int] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,9 @@
-// Made by `make typescript` from 6d3480a42d30eee9
+// Made by `make typescript` from 28f9ddddbcd3ff6f
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
-/** Row counts of an import. Each `index` in `refused` counts from the start of the input. */
+/** Row counts of an import. The indexes in `refused` and `groups_kept` count from the start of the input. */
 export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
 /** Send all rows and add up the responses. */
 export declare function importRows(post: (entries: object[], window?: string) => Promise<Summary>, rows: Rows<object>, window: string | null): Promise<Imported>;

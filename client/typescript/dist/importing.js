@@ -1,10 +1,10 @@
-// Made by `make typescript` from 6d3480a42d30eee9
+// Made by `make typescript` from 28f9ddddbcd3ff6f
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */
 export async function importRows(post, rows, window) {
-    const sum = { window, imported: 0, unchanged: 0, superseded: 0, closed: {}, refused: [] };
+    const sum = { window, imported: 0, unchanged: 0, superseded: 0, closed: {}, refused: [], groups_kept: [] };
     let sent = 0;
     for await (const batch of batches(rows)) {
         const response = await post(batch, sum.window ?? undefined);
@@ -15,6 +15,7 @@ export async function importRows(post, rows, window) {
         for (const [closed, count] of Object.entries(response.closed))
             sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
         sum.refused.push(...rejectedRows(response.refused, sent));
+        sum.groups_kept.push(...(response.groups_kept ?? []).map((index) => sent + index)); // older agents omit it
         sent += batch.length;
     }
     return sum;

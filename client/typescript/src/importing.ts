@@ -5,7 +5,7 @@ import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
-/** Row counts of an import. Each `index` in `refused` counts from the start of the input. */
+/** Row counts of an import. The indexes in `refused` and `groups_kept` count from the start of the input. */
 export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
 
 const BATCH_ROWS = 1_000;
@@ -16,7 +16,7 @@ export async function importRows(
   rows: Rows<object>,
   window: string | null,
 ): Promise<Imported> {
-  const sum: Imported = { window, imported: 0, unchanged: 0, superseded: 0, closed: {}, refused: [] };
+  const sum: Imported = { window, imported: 0, unchanged: 0, superseded: 0, closed: {}, refused: [], groups_kept: [] };
   let sent = 0;
   for await (const batch of batches(rows)) {
     const response = await post(batch, sum.window ?? undefined);
@@ -27,6 +27,7 @@ export async function importRows(
     for (const [closed, count] of Object.entries(response.closed))
       sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
     sum.refused.push(...rejectedRows(response.refused, sent));
+    sum.groups_kept.push(...(response.groups_kept ?? []).map((index) => sent + index)); // older agents omit it
     sent += batch.length;
   }
   return sum;

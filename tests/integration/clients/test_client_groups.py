@@ -111,6 +111,17 @@ async def test_the_direct_reader_lists_groups_like_the_api(ring, monkeypatch):
     assert await asyncio.to_thread(list_synchronously) == listed["league"]
 
 
+async def test_import_lists_the_rows_whose_tier_was_kept(ring, monkeypatch):
+    monkeypatch.setattr("tallyring.importing.BATCH_ROWS", 1)
+    await Cli(ring["eu"]).says("board", "define", "tiers", "--rule=best", "--group=league,size=9")
+    rows = [
+        {"member": "ann", "score": 1, "at": 1_700_000_000_000, "groups": {"league": tier}}
+        for tier in ("bronze", "gold")
+    ]
+    async with AsyncClient(ring["eu"].url, timeout_s=60) as game:
+        assert (await game.import_results("tiers", rows)).groups_kept == [1]
+
+
 async def test_the_cli_defines_writes_imports_and_reads_groups(ring, tmp_path):
     cli, file = Cli(ring["eu"]), tmp_path / "scores.csv"
     await cli.says("board", "define", "cli", "--rule", "sum", "--group", "country", "--group", "x")
