@@ -7,7 +7,12 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options
-from cluster.commands.table_options import date_order_option, decimal_mark_option
+from cluster.commands.table_options import (
+    apostrophes_option,
+    date_order_option,
+    decimal_mark_option,
+    quotes_option,
+)
 from cluster.commands.terminal import dry_run_option
 
 
@@ -44,6 +49,7 @@ from cluster.commands.terminal import dry_run_option
     help="Column of a grouping's values, as NAME or NAME=HEADER; can be repeated."
     " Default: groups.NAME, if present.",
 )
+@click.option("--no-groups", is_flag=True, help="Ignore the columns of groups.")
 @click.option("--no-data", is_flag=True, help="Ignore the data column.")
 @click.option(
     "--total-row",
@@ -57,10 +63,18 @@ from cluster.commands.terminal import dry_run_option
     help="IANA zone of times without an offset. Default: UTC, unless the board uses another zone.",
 )
 @click.option(
+    "--time-of-day",
+    type=click.DateTime(["%H:%M"]),
+    metavar="HH:MM",
+    help="With --results: the time of dates without one. Default: within that date's windows.",
+)
+@click.option(
     "--spaces",
     type=click.Choice(["trim", "keep"]),
     help="How to treat spaces around IDs in CSV. Default: reject them.",
 )
+@quotes_option
+@apostrophes_option
 @dry_run_option
 @api_options
 def import_board(api: Api, **options: Any) -> None:

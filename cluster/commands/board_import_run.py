@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
-from datetime import UTC, tzinfo
+from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -19,6 +19,7 @@ from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
+from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.sources import FileSource, RedisSource, Source, is_redis_url
 from cluster.commands.transfer.spool import Spool
@@ -45,6 +46,10 @@ class _FileOptions:
     durations: bool
     no_data: bool
     total_row: str | None
+    no_groups: bool
+    time_of_day: datetime | None
+    quotes: str | None
+    apostrophes: str | None
 
 
 def run_import(
@@ -97,12 +102,25 @@ def _file_source(
     stack: ExitStack, path: Path, options: _FileOptions, validator: Validator
 ) -> FileSource:
     fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
-    fields |= _group_fields(options.group_column, validator.definition)
+    if not options.no_groups:
+        fields |= _group_fields(options.group_column, validator.definition)
     conventions = Conventions(
-        options.decimal_mark, options.date_order, zone, options.spaces, options.durations
+        options.decimal_mark,
+        options.date_order,
+        zone,
+        options.spaces,
+        options.durations,
+        options.quotes,
+        options.apostrophes,
     )
     file, name = stack.enter_context(rereadable(path))
-    return FileSource(Table(file, fields, conventions, name), validator, options.total_row)
+    table = Table(file, fields, conventions, name)
+    dates = DatePlacer(
+        tuple(validator.definition.windows),
+        zone,
+        options.time_of_day.time() if options.time_of_day else None,
+    )
+    return FileSource(table, validator, dates, options.total_row, no_groups=options.no_groups)
 
 
 def _check_usage(
@@ -116,6 +134,10 @@ def _check_usage(
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
     if options.id_column and not options.results:
         raise click.UsageError("--id-column requires --results")
+    if options.time_of_day and not options.results:
+        raise click.UsageError("--time-of-day requires --results")
+    if options.group_column and options.no_groups:
+        raise click.UsageError("--group-column cannot be combined with --no-groups")
     if options.data_column and options.no_data:
         raise click.UsageError("--data-column cannot be combined with --no-data")
 
@@ -186,6 +208,7 @@ def _report(summary: Summary) -> str:
         "already imported": summary.unchanged,
         "repeated in the source": summary.duplicates,
         "superseded by a correction, or by a better or newer score": summary.superseded,
+        "with a group or tier that was not applied": summary.groups_kept,
         "rounded": summary.rounded,
         "skipped: the member was erased": summary.erased,
         "skipped: no open window contains the date": summary.too_late,

@@ -12,7 +12,8 @@ import click
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.export_file import output_option
 from cluster.commands.score_cells import parse_data
-from cluster.commands.terminal import dry_run_option, plural, safe
+from cluster.commands.table_options import apostrophes_option, quotes_option
+from cluster.commands.terminal import dry_run_option, plural, safe, say
 
 _AT = click.option("--at", help="Time of the change (RFC 3339); the later one wins. Default: now.")
 
@@ -66,17 +67,19 @@ def delete(api: Api, member: str, at: str | None) -> None:
 @click.option(
     "--redis-json",
     is_flag=True,
-    help="The hash's values are JSON objects with 'name'; other fields become the data.",
+    help="The hash's values are JSON objects with a name; other fields become the data.",
 )
 @click.option("--member-column", help="Column of member IDs. Default: member.")
-@click.option("--name-column", help="Column of display names. Default: name.")
+@click.option("--name-column", help="Column or JSON field of display names. Default: name.")
 @click.option("--data-column", help="Column of JSON to store with each name. Default: data.")
-@click.option("--no-data", is_flag=True, help="Import only the names.")
+@click.option("--no-data", is_flag=True, help="Import only the names, and keep stored data.")
 @click.option(
     "--spaces",
     type=click.Choice(["trim", "keep"]),
     help="How to treat spaces around IDs and names in CSV. Default: reject them.",
 )
+@quotes_option
+@apostrophes_option
 @click.option(
     "--at", help="Time of the snapshot (RFC 3339). Profiles changed since are kept. Default: now."
 )
@@ -86,16 +89,19 @@ def import_profiles(api: Api, source: str, at: str | None, dry_run: bool, **opti
     """Import profiles from SOURCE: a CSV or JSON file, - for stdin, or a Redis URL.
 
     The whole source is validated before anything is written. If a member occurs twice, its last
-    row counts. Run an interrupted import again to finish it.
+    row counts. Rows without a name are skipped. Run an interrupted import again to finish it.
     """
     from cluster.commands.transfer.profile_import import SourceOptions, run_import
 
     summary = run_import(api, source, SourceOptions(**options), at, dry_run=dry_run)
+    for warning in summary.warnings:
+        say(f"warning: {safe(warning)}", err=True)
     rows = plural(summary.rows, "profile")
     counts = {
         "already stored": summary.unchanged,
         "superseded by a later change": summary.superseded,
         "repeated in the source": summary.duplicates,
+        "skipped: no name": summary.unnamed,
         "skipped: the member was erased": summary.erased,
     }
     lines = [f"read {rows}, all valid" if dry_run else f"imported {summary.changed:,} of {rows}"]

@@ -125,7 +125,9 @@ class OwnInput:
         self.skipped = 0
         regions: dict[str, None] = {}
         self.boards: dict[str, BoardSpec] = {}
-        conventions = Conventions(decimal_mark, date_order, spaces="keep")
+        conventions = Conventions(
+            decimal_mark, date_order, spaces="keep", quotes="csv", apostrophes="remove"
+        )
         with rereadable(path) as (file, name):
             table = Table(file, _FIELDS, conventions, name)
             for record in table.records:

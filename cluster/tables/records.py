@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import codecs
 import csv
 import gzip
 import json
 import re
 import sys
 import zlib
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from io import TextIOWrapper
@@ -20,16 +21,21 @@ from typing import Any, NamedTuple
 
 from agent.text_files import encoding_of
 from cluster.tables.json_array import ArrayReader
+from cluster.tables.quotes import joins_rows, needlessly_quoted
 
 HEADER_LINES_MAX = 50
 ROW_CHARS_MAX = 2**20
 COLUMNS_MAX = 2**14  # as in Excel
 NULLS = ("NULL", "\\N")  # as databases write them
+_HEADER_CHARS_MAX = 100
 _DELIMITERS = ",;\t|"
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _JSON_ARRAY = re.compile(r"\[\s*([{\]]|$)")
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
+_BOARD_EXPORT_HEADERS = {"rank", "member", "reached_at"}
+_PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
+_CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
 
 
 class InputError(Exception):
@@ -51,10 +57,14 @@ class Field(NamedTuple):
 
 
 class Record(NamedTuple):
-    """The non-empty values of a row by field name, and the line on which the row starts."""
+    """The non-empty values of a row by field name, and the line on which the row starts.
+
+    `fields` also has those that are present but empty.
+    """
 
     line: int
     values: dict[str, Any]
+    fields: Container[str]
 
 
 @contextmanager
@@ -78,17 +88,28 @@ def rereadable(path: Path) -> Iterator[tuple[Path, str]]:
 class Records:
     """The rows of a CSV, JSON Lines or JSON array file. Other columns than `fields` are ignored.
 
-    Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file) and
-    `bytes_read`.
+    `quotes` is `csv`, `literal`, or None to reject a row for which both are plausible.
+
+    Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file),
+    `selected` (the fields that it has), `unread` (the first line of every other column),
+    `is_export` (the header is that of Tallyring's exports) and `bytes_read`.
     """
 
-    def __init__(self, path: Path, fields: Mapping[str, Field], name: str = "") -> None:
+    def __init__(
+        self, path: Path, fields: Mapping[str, Field], name: str = "", quotes: str | None = None
+    ) -> None:
         self.path = path
         self.name = name or str(path)
         self.fields = fields
         self.delimiter: str | None = None
         self.headers = {name: field.headers[0] for name, field in fields.items()}
+        self.quotes = quotes
+        self.selected: set[str] = set()
+        self.unread: dict[str, int] = {}
+        self.is_export = False
         self.bytes_read = 0
+        self._quote = None if quotes == "literal" else '"'
+        self._has_bom = False
 
     def __iter__(self) -> Iterator[Record]:
         pieces = self._pieces()
@@ -111,6 +132,11 @@ class Records:
         """Whether another field was selected from the same column."""
         return [*self.headers.values()].count(self.headers[field]) > 1
 
+    def unread_column(self, header: str) -> str | None:
+        """The file's spelling of a header, if it has that column and no field selects it."""
+        unread = [*self.unread]
+        return next((unread[index] for index in _matches(Field((header,)), unread)), None)
+
     def _error(self, line: int, cause: str) -> InputError:
         return InputError(f"{self.name}:{line}: {cause}")
 
@@ -119,6 +145,7 @@ class Records:
         with self.path.open("rb") as file:
             stream = gzip.GzipFile(fileobj=file) if file.peek(2)[:2] == b"\x1f\x8b" else file
             magic = stream.peek(4)
+            self._has_bom = magic.startswith(codecs.BOM_UTF8)
             if magic.startswith(_WORKBOOK_MAGIC):
                 raise InputError(f"{self.name}: is a workbook or archive; save it as CSV (UTF-8)")
             with TextIOWrapper(stream, encoding_of(magic), "surrogateescape", newline="") as text:
@@ -155,72 +182,104 @@ class Records:
     def _json_records(self, documents: Iterable[tuple[int, Any]]) -> Iterator[Record]:
         names: list[str] = []
         indexes: dict[str, int] = {}
-        unseen = {name for name, field in self.fields.items() if field.required}
         for number, document in documents:
             if not isinstance(document, dict):
                 raise self._error(number, "not a JSON object; expected one object per row")
-            if isinstance(document.get("groups"), dict):  # the API's form of groups
-                document |= {
-                    f"groups.{name}": each for name, each in document.pop("groups").items()
-                }
+            if isinstance(document.get("groups", ""), dict | None):  # the API's form of groups
+                groups = document.pop("groups") or {}
+                document |= {f"groups.{name}": each for name, each in groups.items()}
             if isinstance(document.get("score"), dict):  # the API's form of columns
                 document.update(document.pop("score"))
             if names != list(document):
                 names = list(document)
                 indexes = self._select(names, number)
-                unseen -= indexes.keys()
             cells = list(document.values())
             record = _record(number, cells, indexes)
             for name, index in indexes.items():
                 if cells[index] == "" and self.fields[name].keeps_empty:
                     record.values[name] = ""
             yield record
+        unseen = {name for name, field in self.fields.items() if field.required} - self.selected
         if names and unseen:
             raise InputError(f"{self.name}: no row has a field {self.headers[min(unseen)]!r}")
 
     def _csv_records(self, head: list[str], rest: Iterable[str]) -> Iterator[Record]:
         skipped, self.delimiter = self._find_header(head)
-        next_line, row_chars = skipped + 1, 0
+        rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
+        line, _, header = next(rows)
+        indexes = self._select(header, line)
+        self.is_export |= self._has_bom and head[0] == _PROFILE_EXPORT_HEADER
+        named = max(index for index, name in enumerate(header) if name.strip()) + 1
+        nullable = {i: self.fields[n].nulls for n, i in indexes.items() if self.fields[n].nulls}
+        # An unquoted delimiter pushes the last cell out. That shows only if it cannot be empty.
+        filled = {i for n, i in indexes.items() if self.fields[n].required} - nullable.keys()
+        cells_max = COLUMNS_MAX if named - 1 in filled else len(header)
+        checks_quotes = self.quotes is None and not (self.is_export and self.delimiter == ",")
+        is_plain_tsv = self.delimiter == "\t" and '"' not in head[skipped]
+        for line, texts, cells in rows:
+            if not "".join(cells).strip() or cells == header:
+                continue
+            if not named <= len(cells) <= cells_max or "".join(cells[named:]).strip():
+                raise self._error(line, self._mismatch(named, len(cells)))
+            if checks_quotes and '"' in texts[0]:
+                if joins_rows(texts, self.delimiter, named):
+                    cause = f"quotes join {len(texts):,} lines that look like separate rows"
+                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
+                values = (cells[index] for index in indexes.values())
+                if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
+                    cause = f"the quotes around {value!r:.60} may be part of the value"
+                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
+            for index, nulls in nullable.items():
+                if cells[index].strip() in nulls:
+                    cells[index] = ""
+            yield _record(line, cells, indexes)
+
+    def _csv_rows(
+        self, lines: Iterable[str], line: int, header: str
+    ) -> Iterator[tuple[int, list[str], list[str]]]:
+        """Yield each row's first line number, lines and cells."""
+        texts: list[str] = []
+        row_chars = 0
 
         def bounded_lines() -> Iterator[str]:
             nonlocal row_chars
-            for text in chain(head[skipped:], rest):
+            for text in lines:
                 row_chars += len(text)  # quoted line breaks let a row span any number of lines
                 if row_chars >= ROW_CHARS_MAX:
                     raise csv.Error(f"row exceeds {ROW_CHARS_MAX:,} characters")
+                texts.append(text)
                 yield text
 
+        assert self.delimiter is not None
         reader = csv.reader(
             bounded_lines(),
             delimiter=self.delimiter,
-            skipinitialspace=f"{self.delimiter} " in head[skipped],
+            quotechar=self._quote,
+            skipinitialspace=f"{self.delimiter} " in header,
             strict=True,
         )
         try:
-            header = next(reader)
-            indexes = self._select(header, next_line)
-            named = max(index for index, name in enumerate(header) if name.strip()) + 1
-            nullable = {i: self.fields[n].nulls for n, i in indexes.items() if self.fields[n].nulls}
-            next_line, row_chars = skipped + reader.line_num + 1, 0
             for cells in reader:
-                line, next_line, row_chars = next_line, skipped + reader.line_num + 1, 0
-                if not "".join(cells).strip() or cells == header:
-                    continue
-                if len(cells) < named or any(cells[len(header) :]):
-                    raise self._error(line, f"expected {named} columns, found {len(cells)}")
-                for index, nulls in nullable.items():
-                    if cells[index].strip() in nulls:
-                        cells[index] = ""
-                yield _record(line, cells, indexes)
+                yield line, texts, cells
+                line, texts, row_chars = line + len(texts), [], 0
         except csv.Error as error:
-            raise self._error(next_line, f"invalid CSV ({error}); check the quotes") from None
+            remedy = "" if self.quotes else ", or pass --quotes literal if they are part of values"
+            raise self._error(line, f"invalid CSV ({error}); check the quotes{remedy}") from None
+
+    def _mismatch(self, expected: int, actual: int) -> str:
+        cause = f"expected {expected} columns, found {actual}"
+        if actual < expected:
+            return cause
+        return f"{cause}; quote values that contain {self.delimiter!r}, or name every column"
 
     def _find_header(self, head: list[str]) -> tuple[int, str]:
         """Return the index and delimiter of the first line that has all required columns."""
         candidates = []
         for index in range(len(head)):
             for delimiter in _DELIMITERS:
-                reader = csv.reader(head[index:], delimiter=delimiter, skipinitialspace=True)
+                reader = csv.reader(
+                    head[index:], delimiter=delimiter, quotechar=self._quote, skipinitialspace=True
+                )
                 try:
                     cells = [cell for cell in next(reader)[:COLUMNS_MAX] if cell]
                 except csv.Error:
@@ -246,6 +305,11 @@ class Records:
                 raise self._error(line, f"duplicate column {header[matches[0]]!r}")
             if matches:
                 indexes[name], self.headers[name] = matches[0], header[matches[0]].strip()
+        for index, cell in enumerate(header):
+            if index not in indexes.values() and len(self.unread) < COLUMNS_MAX:
+                self.unread.setdefault(cell.strip()[:_HEADER_CHARS_MAX], line)
+        self.selected.update(indexes)
+        self.is_export = _BOARD_EXPORT_HEADERS.issubset(header)
         return indexes
 
 
@@ -261,9 +325,8 @@ def _head(lines: Iterator[str]) -> list[str]:
 
 
 def _record(line: int, cells: Sequence[Any], indexes: Mapping[str, int]) -> Record:
-    return Record(
-        line, {name: cells[i] for name, i in indexes.items() if cells[i] not in ("", None)}
-    )
+    values = {name: cells[i] for name, i in indexes.items() if cells[i] not in ("", None)}
+    return Record(line, values, indexes)
 
 
 def _matches(field: Field, header: Sequence[str]) -> list[int]:

@@ -17,7 +17,7 @@ from typing import Any
 
 from cluster.tables.numbers import number_readings
 from cluster.tables.records import Field, InputError, Record, Records
-from cluster.tables.text import unescape
+from cluster.tables.text import is_enclosed, unescape
 from cluster.tables.times import time_readings, unix_ms
 
 
@@ -30,18 +30,21 @@ class Conventions:
     zone: tzinfo | None = UTC
     spaces: str | None = None
     durations: bool = False
+    quotes: str | None = None
+    apostrophes: str | None = None
 
 
 class Table:
     """Typed access to `records`. Every failure is an InputError with line, column and cause.
 
-    `path` may be read more than once; see `rereadable`.
+    `path` may be read more than once; see `rereadable`. `warnings` has one message per field.
     """
 
     def __init__(
         self, path: Path, fields: Mapping[str, Field], conventions: Conventions, name: str = ""
     ) -> None:
-        self.records = Records(path, fields, name)
+        self.records = Records(path, fields, name, conventions.quotes)
+        self.warnings: dict[str, str] = {}
         self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}
@@ -56,12 +59,19 @@ class Table:
         value = self._value(record, field)
         if type(value) not in (str, int):
             raise self._invalid(record, field, "is not text")
+        if not self.records.delimiter:
+            return str(value)
+        chosen = self._conventions.apostrophes
+        default = "remove" if self.records.is_export else None
         try:
-            return (
-                unescape(value, self._conventions.spaces) if self.records.delimiter else str(value)
-            )
+            text = unescape(value, self._conventions.spaces, chosen or default)
         except ValueError as error:
             raise self._invalid(record, field, error) from None
+        if text != value and not chosen and is_enclosed(value):
+            cause = f"is read as {text!r:.60} because the file has the header of an export"
+            warning = self._invalid(record, field, f"{cause}; --apostrophes keep prevents that")
+            self.warnings.setdefault(field, str(warning))
+        return text
 
     def number(self, record: Record, field: str, decimals: int = 0) -> int | float:
         """Read a number from a column that is expected to have up to `decimals` places."""
@@ -136,7 +146,7 @@ class Table:
         if field not in self._evidence:
             evidence = self._evidence[field] = set()
             records = self.records
-            for record in Records(records.path, records.fields, records.name):
+            for record in Records(records.path, records.fields, records.name, records.quotes):
                 with suppress(ValueError):
                     if isinstance(value := record.values.get(field), str):
                         evidence.add(frozenset(read(value)))

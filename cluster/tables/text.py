@@ -41,13 +41,20 @@ def csv_line(cells: list[str]) -> str:
     return ",".join(cells) + "\r\n"
 
 
-def unescape(cell: str, spaces: str | None) -> str:
-    """Return a cell's text. Surrounding `spaces` are kept, trimmed or, if None, a ValueError."""
-    if cell.startswith("'"):
-        if escape(text := _INNER_APOSTROPHE.sub("", cell[1:])) == cell:
+def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") -> str:
+    """Return a cell's text, or raise ValueError if that depends on a choice that is None.
+
+    `spaces` around the text: `keep` or `trim`. `apostrophes` that `escape` could have added: `keep`
+    or `remove`.
+    """
+    if cell.startswith("'") and apostrophes != "keep" and (text := _unguarded(cell)) != cell:
+        if apostrophes == "remove" or _is_corrupt(text):
             return text
-        if _needs_escape(cell):  # typed by hand, or exported by 0.2.0
-            return cell[1:]
+        if not is_enclosed(cell):
+            raise ValueError(
+                "starts with an apostrophe that may only mark it as text;"
+                " pass --apostrophes remove or --apostrophes keep"
+            )
     if formula := _TEXT_FORMULA.fullmatch(cell):
         return formula[1]
     if _is_corrupt(cell):
@@ -58,6 +65,17 @@ def unescape(cell: str, spaces: str | None) -> str:
     if spaces is None and cell != cell.strip():
         raise ValueError("has surrounding spaces; pass --spaces trim or --spaces keep")
     return cell.strip() if spaces == "trim" else cell
+
+
+def is_enclosed(cell: str) -> bool:
+    """Whether the first apostrophe pairs with a last one, as in the name `'@_@'`."""
+    return cell.startswith("'") and cell.endswith("'") and not cell.startswith("''")
+
+
+def _unguarded(cell: str) -> str:
+    if escape(text := _INNER_APOSTROPHE.sub("", cell[1:])) == cell:
+        return text
+    return cell[1:] if _needs_escape(cell) else cell  # typed by hand, or exported by 0.2.0
 
 
 def _needs_escape(text: str) -> bool:

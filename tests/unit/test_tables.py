@@ -27,9 +27,9 @@ HOUR_MS = 3_600_000
 BERLIN = ZoneInfo("Europe/Berlin")
 
 
-def read(tmp_path, content):
+def read(tmp_path, content, **conventions):
     (tmp_path / "in").write_bytes(content)
-    table = Table(tmp_path / "in", FIELDS, Conventions())
+    table = Table(tmp_path / "in", FIELDS, Conventions(**conventions))
     return [(table.text(row, "member"), table.number(row, "score")) for row in table.records]
 
 
@@ -60,6 +60,71 @@ def test_layouts(tmp_path, text, encoding):
 def test_bad_row_names_its_line(tmp_path, row):
     with pytest.raises(InputError, match="in:5: "):
         read(tmp_path, b'Title\nplayer_id,score\n"a\na",1\n' + row)
+
+
+@pytest.mark.parametrize("delimiter", ",;\t|")
+def test_stray_quotes_do_not_swallow_rows(tmp_path, delimiter):
+    text = 'player_id,name,score\nu1,"Ace,900\nu2,Bo,700\nu3,Cy",10\n'
+    content = text.replace(",", delimiter).encode()
+    with pytest.raises(InputError, match=r"in:2: .*--quotes literal"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, quotes="literal") == [("u1", 900), ("u2", 700), ("u3", 10)]
+    assert read(tmp_path, content, quotes="csv") == [("u1", 10)]
+
+
+@pytest.mark.parametrize("member", ['"Ace"', '"Ace', '"The" Ace'])
+def test_quotes_in_tab_separated_values_are_not_dropped(tmp_path, member):
+    content = f"player_id\tscore\n{member}\t1\n".encode()
+    with pytest.raises(InputError, match=r"in:2: .*--quotes literal"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, quotes="literal") == [(member, 1)]
+
+
+@pytest.mark.parametrize(
+    ("text", "member"),
+    [
+        ('"player_id"\t"score"\n"Ace"\t1', "Ace"),
+        ('player_id\tscore\n"Lee, ""Ace"""\t1', 'Lee, "Ace"'),
+        ("player_id,score\nAce,1,,", "Ace"),
+        ("player_id,score,note,,\nAce,1,,,", "Ace"),
+    ],
+)
+def test_unambiguous_quotes_and_padding_need_no_option(tmp_path, text, member):
+    assert read(tmp_path, text.encode()) == [(member, 1)]
+
+
+@pytest.mark.parametrize("header", ["score,player_id,country", "score,player_id,,"])
+def test_unquoted_delimiter_is_rejected_before_an_empty_cell(tmp_path, header):
+    with pytest.raises(InputError, match="in:2: expected"):
+        read(tmp_path, f"{header}\n1,Lee, Ann,\n".encode())
+
+
+@pytest.mark.parametrize("member", ["'-'", "'@_@'", "'t", "'"])
+def test_apostrophes_that_belong_to_a_name_are_kept(tmp_path, member):
+    assert read(tmp_path, f"player_id,score\n{member},1".encode()) == [(member, 1)]
+
+
+@pytest.mark.parametrize("cell", ["'-_-", "'=1+1", "''-'"])
+def test_doubtful_apostrophe_needs_an_option(tmp_path, cell):
+    content = f"player_id,score\n{cell},1".encode()
+    with pytest.raises(InputError, match=r"in:2: .*--apostrophes"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, apostrophes="keep") == [(cell, 1)]
+    assert read(tmp_path, content, apostrophes="remove") == [(cell[1:], 1)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "\ufeffrank,member,score,reached_at\r\n1,'-',1,\r\n2,''-',1,\r\n3,\"a,,,\n,,,b\",1,\r\n",
+        "rank;member;score;reached_at\n1;'-';1;\n2;''-';1;\n3;\"a,,,\n,,,b\";1;\n",
+        '\ufeffmember,name,data\r\n\'-\',n,\r\n\'\'-\',n,\r\n"a,,,\n,,,b","n",""\r\n',
+    ],
+)
+def test_released_exports_keep_their_names(tmp_path, text):
+    (tmp_path / "in").write_bytes(text.encode())
+    table = Table(tmp_path / "in", {"member": Field(("member",))}, Conventions())
+    assert [table.text(row, "member") for row in table.records] == ["-'", "'-'", "a,,,\n,,,b"]
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,8 @@ class Summary:
     """The outcome. The counts from `duplicates` to `too_late` add up to `rows`.
 
     `closed` counts the results that missed each closed window; `too_late` those that missed all.
-    `rounded` counts the values that `--round` changed.
+    `rounded` counts the values that `--round` changed, and `groups_kept` the rows whose member
+    stays in another group than they name.
     """
 
     board: str
@@ -52,6 +53,7 @@ class Summary:
     too_late: int = 0
     closed: dict[str, int] = field(default_factory=dict)
     rounded: int = 0
+    groups_kept: int = 0
     warnings: list[str] = field(default_factory=list)
 
 
@@ -88,7 +90,10 @@ class Import:
         if not dry_run and (self.window is None or self._may_repeat_live(newest) or spool.has_data):
             self._send(rows(), total, dry_run=True)
         summary = self._send(rows(), total, dry_run=dry_run)
-        summary.warnings = [*self.source.warnings]
+        summary.warnings[:0] = self.source.warnings
+        if self.window is None and (similar := spool.similar_members()):
+            pair = " and ".join(map(ascii, similar))
+            summary.warnings.append(f"similar IDs such as {pair} count as different members")
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
             summary.warnings.append(NOTHING_COUNTS)
         summary.superseded += total - summary.rows  # by a later row with the same time
@@ -154,12 +159,17 @@ class Import:
         return self._post(batch, dry_run=dry_run)
 
     def _as_stored(self, batch: list[Row]) -> list[Row]:
-        """Repeat results that version 0.2.0 imported as it stored them, so that they count once.
+        """Repeat results that earlier versions imported as they stored them, to count them once.
 
-        It placed dates at midnight, possibly in other windows, and read `data` only on request.
-        A result is stored in that form if its key conflicts with other data but not with the form.
+        Version 0.2.0 placed dates at midnight, and read `data` only on request. Version 0.3.0
+        placed them without regard to seasons. Both may have chosen other windows.
         """
         forms = (row._replace(at_ms=row.read_ms, data=row.named_data) for row in batch)
+        batch = self._prefer_stored(batch, forms)
+        return self._prefer_stored(batch, (row._replace(at_ms=row.calendar_ms) for row in batch))
+
+    def _prefer_stored(self, batch: list[Row], forms: Iterable[Row]) -> list[Row]:
+        """A result is stored in a form if its key conflicts with other data but not with that."""
         earlier = {index: form for index, form in enumerate(forms) if form != batch[index]}
         used = self._conflicts({i: form._replace(data=_PROBE_DATA) for i, form in earlier.items()})
         stored = used - self._conflicts({index: earlier[index] for index in used})
@@ -200,6 +210,10 @@ class Import:
         summary.superseded += response["superseded"]
         if indexes := response.get("repeats_live"):  # older agents omit it
             self._repeats_live = self._repeats_live or batch[indexes[0]]
+        if indexes := response.get("groups_kept"):  # older agents omit it
+            if not summary.groups_kept:
+                summary.warnings.append(f"{self._place(batch[indexes[0]])}: {self._why_kept()}")
+            summary.groups_kept += len(indexes)
         for window, count in response["closed"].items():
             summary.closed[window] = summary.closed.get(window, 0) + count
         for problem in response["refused"]:
@@ -212,6 +226,12 @@ class Import:
                 is_about_data = problem["code"] in ("too_large", "feature_unsupported")
                 remedy = "; --no-data leaves the data out" if is_about_data else ""
                 self._reject(f"{place}: {problem['detail']} ({problem['code']}){remedy}")
+
+    def _why_kept(self) -> str:
+        cause = "a group that an entry named changes only with --replace"
+        if self.window is None:
+            cause = "a result changes no group that it or a later entry has already named"
+        return f"the member stays in another group: a tier is fixed for the window, and {cause}"
 
     def _wait_for_ranks(self, positions: Iterable[str]) -> None:
         """Let the next command see the import. The rows are durable even if Redis is down."""

@@ -6,12 +6,13 @@ import json
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
+from msgspec import UNSET
 
 from agent.crdt import body
 from agent.entry import check_in_path, name_bytes
@@ -22,11 +23,12 @@ from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client, require_type
 from cluster.commands.transfer.spool import temporary_database
-from cluster.tables.records import NULLS, Field, InputError, rereadable
+from cluster.tables.records import NULLS, Field, InputError, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
 ERRORS_SHOWN_MAX = 10
+_NO_NAME = ("", "null", *NULLS)
 
 
 class SourceOptions(NamedTuple):
@@ -39,11 +41,13 @@ class SourceOptions(NamedTuple):
     name_column: str | None
     data_column: str | None
     spaces: str | None
+    quotes: str | None
+    apostrophes: str | None
 
 
 @dataclass(slots=True)
 class Summary:
-    """The outcome of an import. `rows` counts distinct members."""
+    """The outcome of an import. `rows` counts distinct members, without the `unnamed` rows."""
 
     dry_run: bool
     rows: int = 0
@@ -52,9 +56,12 @@ class Summary:
     unchanged: int = 0
     superseded: int = 0
     erased: int = 0
+    unnamed: int = 0
+    warnings: list[str] = field(default_factory=list)
 
 
-_Row = tuple[str, str, str]  # member, name, and data as JSON
+_Row = tuple[str, str, str | None]  # member, name, and data as JSON if the source has it
+_Rows = Iterator[_Row | InputError | None]  # None for a row without a name
 
 
 def run_import(
@@ -63,7 +70,10 @@ def run_import(
     """Run the command."""
     _check_usage(source, options)
     summary = Summary(dry_run)
-    rows = _file_rows(source, options) if options.redis_key is None else _hash_rows(source, options)
+    if options.redis_key is None:
+        rows = _file_rows(source, options, summary.warnings)
+    else:
+        rows = _hash_rows(source, options)
     try:
         with closing(temporary_database()) as spool, progress_bar() as progress:
             _spool(spool, rows, summary)
@@ -82,22 +92,26 @@ def run_import(
 
 def _check_usage(source: str, options: SourceOptions) -> None:
     is_redis = is_redis_url(source, options.redis_key)
-    for name in ("member_column", "name_column", "data_column", "spaces") if is_redis else ():
-        if getattr(options, name):
+    for name in ("member_column", "data_column", "spaces", "quotes", "apostrophes"):
+        if is_redis and getattr(options, name):
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
+    if is_redis and options.name_column and not options.redis_json:
+        raise click.UsageError("--name-column applies only to files and --redis-json")
     if options.redis_json and not is_redis:
         raise click.UsageError("--redis-json applies only to Redis")
     if options.data_column and options.no_data:
         raise click.UsageError("--data-column cannot be combined with --no-data")
 
 
-def _spool(spool: sqlite3.Connection, rows: Iterator[_Row | InputError], summary: Summary) -> None:
+def _spool(spool: sqlite3.Connection, rows: _Rows, summary: Summary) -> None:
     """Store the last row of each member. Raises CommandError if any row is invalid."""
     spool.execute("CREATE TABLE profiles (member PRIMARY KEY, name, data)")
     errors: list[str] = []
     invalid = valid = 0
     for row in rows:
-        if isinstance(row, InputError):
+        if row is None:
+            summary.unnamed += 1
+        elif isinstance(row, InputError):
             invalid += 1
             errors += [safe(str(row))] * (invalid <= ERRORS_SHOWN_MAX)
         else:
@@ -106,6 +120,9 @@ def _spool(spool: sqlite3.Connection, rows: Iterator[_Row | InputError], summary
     if invalid:
         heading = f"{plural(invalid, 'invalid row')}; nothing was imported"
         raise CommandError("\n  ".join([heading, *errors]))
+    if not valid and summary.unnamed:
+        hint = "select the names with --name-column"
+        raise CommandError("no row has a name; nothing was imported", hint)
     if not valid:
         raise CommandError("the source contains no rows; nothing was imported")
     (summary.rows,) = spool.execute("SELECT count(*) FROM profiles").fetchone()
@@ -116,11 +133,13 @@ def _checked(member: str, name: str, data: Any) -> _Row:
     """Apply the agent's checks; raises Refused."""
     check_in_path(name_bytes(member), "member")
     name_bytes(name, "name")
+    if data is UNSET:
+        return member, name, None
     body.pack(data, "data", DATA_BYTES_MAX)
     return member, name, json.dumps(data)
 
 
-def _file_rows(source: str, options: SourceOptions) -> Iterator[_Row | InputError]:
+def _file_rows(source: str, options: SourceOptions, warnings: list[str]) -> _Rows:
     fields = {
         "member": Field((options.member_column or "member",), option="--member-column"),
         "name": Field((options.name_column or "name",), option="--name-column"),
@@ -128,19 +147,36 @@ def _file_rows(source: str, options: SourceOptions) -> Iterator[_Row | InputErro
     if not options.no_data:
         header, is_named = options.data_column or "data", bool(options.data_column)
         fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=True)
+    conventions = Conventions(
+        spaces=options.spaces, quotes=options.quotes, apostrophes=options.apostrophes
+    )
     with rereadable(Path(source)) as (path, name):
-        table = Table(path, fields, Conventions(spaces=options.spaces), name)
+        table = Table(path, fields, conventions, name)
         for record in table.records:
             try:
-                texts = table.text(record, "member"), table.text(record, "name")
-                yield _checked(*texts, table.document(record, "data"))
+                yield _file_row(table, record)
             except InputError as error:
                 yield error
             except Refused as error:
                 yield table.error(record, error.field, error.text)
+        warnings += table.warnings.values()
 
 
-def _hash_rows(url: str, options: SourceOptions) -> Iterator[_Row | InputError]:
+def _file_row(table: Table, record: Record) -> _Row | None:
+    """JSON has a null of its own, and an export has no rows with one, so NULL is a name there."""
+    member, cell = table.text(record, "member"), record.values.get("name")
+    if cell is None:
+        return None
+    if table.records.delimiter and cell.strip() in _NO_NAME:
+        if not table.records.is_export or not cell.strip():
+            return None
+        cause = f"{cell!r} is read as a name because the file has the header of an export"
+        table.warnings.setdefault("null", str(table.error(record, "name", cause)))
+    data = table.document(record, "data") if "data" in record.fields else UNSET
+    return _checked(member, table.text(record, "name"), data)
+
+
+def _hash_rows(url: str, options: SourceOptions) -> _Rows:
     key = options.redis_key or ""
     source = f"Redis key {key!r}"
     with redis_client(url, source) as client:
@@ -148,38 +184,48 @@ def _hash_rows(url: str, options: SourceOptions) -> Iterator[_Row | InputError]:
         for member, value in client.hscan_iter(key, count=SCAN_COUNT):
             where = f"{source}: field {member.decode(errors='replace')!r:.60}"
             try:
-                name, data = (
-                    _parsed(value.decode()) if options.redis_json else (value.decode(), None)
-                )
-                yield _checked(member.decode(), name, None if options.no_data else data)
+                name, data = _hash_value(value.decode(), options)
+                yield _checked(member.decode(), name, data) if name else None
             except UnicodeDecodeError:
                 yield InputError(f"{where}: is not UTF-8")
             except (ValueError, RecursionError):
-                yield InputError(f"{where}: expected a JSON object with a text `name`")
+                header = options.name_column or "name"
+                yield InputError(f"{where}: expected a JSON object whose {header!r} is text")
             except Refused as error:
                 yield InputError(f"{where}: {error.detail}")
 
 
-def _parsed(text: str) -> tuple[str, Any]:
-    """The name in a JSON object, and its other fields; a sole `data` field is unwrapped."""
+def _hash_value(text: str, options: SourceOptions) -> tuple[str | None, Any]:
+    """The name and the data. In JSON, that is the other fields; a sole `data` is unwrapped."""
+    if text.strip() in _NO_NAME:
+        return None, UNSET
+    if not options.redis_json:
+        return text, UNSET
     fields = json.loads(text)
-    name = fields.pop("name", None) if isinstance(fields, dict) else None
-    if not isinstance(name, str):
+    name = fields.pop(options.name_column or "name", None) if isinstance(fields, dict) else fields
+    if not isinstance(fields, dict) or not isinstance(name, str | None):
         raise ValueError  # noqa: TRY004 -- handled like invalid JSON
-    return name, fields["data"] if fields.keys() == {"data"} else fields or None
+    if options.no_data or not fields:
+        return name, UNSET
+    return name, fields["data"] if fields.keys() == {"data"} else fields
 
 
 def _batches(spool: sqlite3.Connection, at: str | None) -> Iterator[list[dict[str, Any]]]:
-    batch: list[dict[str, Any]] = []
-    size = 0
-    for member, name, data in spool.execute("SELECT * FROM profiles ORDER BY member"):
-        batch.append({"member": member, "name": name, "data": json.loads(data), "at": at})
-        size += len(data)
-        if len(batch) == BATCH_ROWS or size > DATA_TOTAL_BYTES_MAX - DATA_RAW_BYTES_MAX:
+    """Either all rows of a batch have `data`, or none."""
+    for condition in ("data IS NULL", "data IS NOT NULL"):
+        batch: list[dict[str, Any]] = []
+        size = 0
+        query = f"SELECT * FROM profiles WHERE {condition} ORDER BY member"  # noqa: S608
+        for member, name, data in spool.execute(query):
+            batch.append({"member": member, "name": name, "at": at})
+            if data is not None:
+                batch[-1]["data"] = json.loads(data)
+                size += len(data)
+            if len(batch) == BATCH_ROWS or size > DATA_TOTAL_BYTES_MAX - DATA_RAW_BYTES_MAX:
+                yield batch
+                batch, size = [], 0
+        if batch:
             yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch
 
 
 def _send(api: Api, batch: list[dict[str, Any]], summary: Summary) -> None:
@@ -192,7 +238,15 @@ def _send(api: Api, batch: list[dict[str, Any]], summary: Summary) -> None:
 
 def _post(api: Api, batch: list[dict[str, Any]]) -> dict[str, Any]:
     """Send a batch, in which only erased members may be rejected."""
-    response = api.send("POST", "/v1/profiles", {"profiles": batch}, {"partial": "true"})
+    query = {"partial": "true", "keep_data": None if "data" in batch[0] else "true"}
+    try:
+        response = api.send("POST", "/v1/profiles", {"profiles": batch}, query)
+    except CommandError as error:
+        if "unknown parameter 'keep_data'" in error.message:
+            message = "this agent cannot import names without deleting the profiles' data"
+            hint = "upgrade the agent, or import a file with a `data` column, which may be empty"
+            raise CommandError(message, hint, error.document) from None
+        raise
     for problem in response["refused"]:
         if problem["code"] != "member_erased":
             member = safe(batch[problem["index"]]["member"])

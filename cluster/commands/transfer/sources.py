@@ -15,9 +15,10 @@ from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
 from agent.errors import Refused
 from cluster.commands.terminal import plural
-from cluster.commands.transfer.dates import within_date
+from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.totals import ColumnSums, is_total_label
+from cluster.commands.transfer.unread_groups import unread_groups
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import InputError, Record
 from cluster.tables.table import Table
@@ -48,13 +49,22 @@ class FileSource:
     `total_row` is `skip`, `keep`, or None to reject a last row that holds the columns' sums.
     """
 
-    def __init__(self, table: Table, validator: Validator, total_row: str | None) -> None:
+    def __init__(
+        self,
+        table: Table,
+        validator: Validator,
+        dates: DatePlacer,
+        total_row: str | None,
+        *,
+        no_groups: bool,
+    ) -> None:
         self.name = table.records.name
         self.warnings: list[str] = []
         self._table = table
         self._validator = validator
         self._total_row = total_row
-        self._windows = tuple(validator.definition.windows)
+        self._dates = dates
+        self._no_groups = no_groups
         self._keeps_data = validator.definition.rule in ("best", "latest") or validator.results
         self._sums = ColumnSums(len(validator.decimals))
         self._data_ignored = 0
@@ -75,6 +85,9 @@ class FileSource:
             except Refused as error:
                 field, _, cause = _describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
+        self.warnings += self._table.warnings.values()
+        if not self._no_groups:
+            self.warnings += unread_groups(self._table.records, self._validator.definition)
         if self._data_ignored:
             cause = "it is not JSON" if self._keeps_data else "this board does not store data"
             rows = plural(self._data_ignored, "row")
@@ -105,15 +118,16 @@ class FileSource:
         score = numbers if validator.format.columns else numbers["score"]
         stored = validator.stored_score(member, score)
         self._sums.add([*numbers.values()])
-        at_ms = read_ms = None
+        at_ms = calendar_ms = read_ms = None
         if validator.results or "at" in record.values:
-            at_ms, read_ms = self._times(record)
+            at_ms, calendar_ms, read_ms = self._times(record)
         key, data = "", self._data(record)
         if "key" in table.records.fields:
             key = key_bytes(table.text(record, "key")).decode()
         named_data = data if data and table.records.fields["data"].required else None
+        groups = self._groups(record)
         return Row(
-            record.line, member, stored, at_ms, key, data, read_ms, named_data, self._groups(record)
+            record.line, member, stored, at_ms, key, data, read_ms, named_data, groups, calendar_ms
         )
 
     def _groups(self, record: Record) -> str | None:
@@ -125,13 +139,13 @@ class FileSource:
         }
         return json.dumps(groups, sort_keys=True) if groups else None
 
-    def _times(self, record: Record) -> tuple[int, int]:
-        """Return the time at which the row counts, and the time as it was read."""
+    def _times(self, record: Record) -> tuple[int, int, int]:
+        """Return `at_ms`, `calendar_ms` and `read_ms`; see `Row`."""
         read_ms, day = self._table.time_and_date(record, "at")
         if day is None or not self._validator.results:
-            return read_ms, read_ms
+            return read_ms, read_ms, read_ms
         try:
-            return within_date(self._windows, day, read_ms), read_ms
+            return *self._dates.place(day), read_ms
         except ValueError as error:
             raise self._table.error(record, "at", str(error)) from None
 

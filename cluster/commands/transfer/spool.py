@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import unicodedata
 from collections.abc import Iterator
 from hashlib import sha256
 from itertools import count, groupby
@@ -19,6 +20,7 @@ class Row(NamedTuple):
     `line` is 0 for Redis.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
+    `calendar_ms` is the time that version 0.3.0 stored.
     """
 
     line: int
@@ -30,6 +32,7 @@ class Row(NamedTuple):
     read_ms: int | None = None
     named_data: str | None = None
     groups: str | None = None
+    calendar_ms: int | None = None
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -37,6 +40,10 @@ def temporary_database() -> sqlite3.Connection:
     database = sqlite3.connect("")
     database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
     return database
+
+
+def _folded(member: str) -> str:
+    return unicodedata.normalize("NFKC", member).casefold().rstrip(".")
 
 
 class Spool:
@@ -52,7 +59,8 @@ class Spool:
         self._database = temporary_database()
         self._database.execute(
             "CREATE TABLE rows (line, member, score, at_ms, key, data, read_ms, named_data,"
-            " groups, copies, position, part, PRIMARY KEY (member, key, part)) WITHOUT ROWID"
+            " groups, calendar_ms, copies, position, part, PRIMARY KEY (member, key, part))"
+            " WITHOUT ROWID"
         )
         self.added = 0
         self.has_data = False
@@ -67,7 +75,7 @@ class Spool:
         self.added += 1
         self.has_data |= row.data is not None
         stored = self._database.execute(
-            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
+            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
             " ON CONFLICT (member, key, part) DO UPDATE"
             " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
             " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)"
@@ -105,7 +113,7 @@ class Spool:
         and before the member's next time.
         """
         groups = self._database.execute(
-            "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups,"
+            "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups, NULL,"
             " sum(iif(?, copies, 1)),"
             " lead(at_ms) OVER (PARTITION BY member ORDER BY at_ms),"
             " max(position)"  # selects the row that the plain columns come from
@@ -118,6 +126,15 @@ class Spool:
             end_ms = row.at_ms - row.at_ms % MINUTE_MS + MINUTE_MS
             end_ms = end_ms if next_ms is None else min(end_ms, next_ms)
             yield row._replace(at_ms=min(row.at_ms + tied, end_ms) - 1)
+
+    def similar_members(self) -> tuple[str, str] | None:
+        """Two members that differ only in case, Unicode form or final periods, if there are any."""
+        self._database.create_function("folded", 1, _folded)
+        pair: tuple[str, str] | None = self._database.execute(
+            "SELECT min(member), max(member) FROM (SELECT DISTINCT member FROM rows)"
+            " GROUP BY folded(member) HAVING count(*) > 1"
+        ).fetchone()
+        return pair
 
     def newest(self) -> Row:
         """Return the row with the latest time."""

@@ -287,6 +287,38 @@ async def test_dates_count_in_their_windows_and_0_2_0_imports_once(regions, cli,
         assert await scores(regions, board, "day:2026-11-29") == {"ann": 5}
 
 
+async def test_dates_count_in_their_cup_and_0_3_0_imports_once(regions, cli, file):
+    cup = {"name": "season:cup", "start": "2026-11-20T09:00:00Z", "every": "1d", "grace": "7d"}
+    await regions.define("cups", rule="sum", results="keep", windows=[{"name": "year"}, cup])
+    recorded = {"member": "ann", "score": 5, "at": 1795996800000, "key": "r1", "data": 1}
+    url = path("boards", "cups", "import", "results")
+    await regions.send("a", "POST", url, {"entries": [recorded]})  # as 0.3.0 sends the first row
+    file.write_text("id,member,score,at,data\nr1,ann,5,2026-11-30,1\nr2,bob,7,2026-11-30,\n")
+    command = ("board", "import", "cups", file, "--results", "--id-column=id")
+    for imported in (1, 0):
+        assert (await cli.answers(*command))["imported"] == imported
+    file.write_text("id,member,score,at\nr3,cy,2,2026-11-30\n")
+    await cli.says(*command, "--time-of-day=08:00")
+    assert await scores(regions, "cups", "year") == {"ann": 5, "bob": 7, "cy": 2}
+    assert await scores(regions, "cups", "season:cup:2026-11-30") == {"bob": 7}
+    assert await scores(regions, "cups", "season:cup:2026-11-29") == {"ann": 5, "cy": 2}
+
+
+async def test_results_warn_of_one_member_in_two_spellings(regions, cli, file):
+    await regions.define("spellings", rule="best")
+    for other, warnings in {
+        "Zoé": 0,
+        "Zoë": 0,
+        "ZOË": 1,
+        "Zoe\u0308": 1,
+        "Zoë.": 1,
+        "\uff3aoë": 1,
+    }.items():
+        file.write_text(f"member,score,at\nZoë,1,{at()}\n{other},2,{at()}\n", encoding="utf-8")
+        summary = await cli.answers("board", "import", "spellings", file, "--results", "--dry-run")
+        assert len(summary["warnings"]) == warnings
+
+
 async def test_standard_input_with_nulls_durations_and_a_total(regions):
     await regions.define("piped", rule="best", order="low", decimals=2)
     rows = "member;score;at\nann;59,900;NULL\nbob;1:23,456;\\N\nGesamt;2:23,356;\n"
@@ -450,6 +482,53 @@ async def test_null_in_a_named_group_column_is_no_group(regions, cli, file):
     file.write_text("member,score,country\nann,1,NA\nbob,2,NULL\ncy,3,\\N\n")
     await cli.says("board", "import", "dump", file, "--group-column", "country")
     assert await group_members(regions, "dump", "country") == {"NA": {"ann"}}
+
+
+async def test_groups_are_never_dropped_silently(regions, cli, file):
+    await regions.define("typos", rule="best", groups=[{"name": "country"}])
+    command = ("board", "import", "typos", file)
+    for text in (
+        '{"member": "ann", "score": 1, "groups": {"contry": "DE"}}',
+        "member,score,groups.contry\nann,1,DE",
+    ):
+        file.write_text(text)
+        assert "in.csv:1: groups.contry" in await cli.fails(*command)
+    assert await scores(regions, "typos") == {}
+    assert not (await cli.answers(*command, "--no-groups"))["warnings"]
+    for text, column in {
+        "rank,member,score,reached_at,groups.clan\n1,ann,1,,x": "groups.clan",
+        '{"member": "ann", "score": 1, "groups": ["country:DE"]}': "groups",
+        "member,score,Country\nann,1,DE": "Country",
+    }.items():
+        file.write_text(text)
+        (warning,) = (await cli.answers(*command))["warnings"]
+        assert repr(column) in warning
+    assert not (await cli.answers(*command, "--group-column=country"))["warnings"]
+    assert await group_members(regions, "typos", "country") == {"DE": {"ann"}}
+
+
+@pytest.mark.parametrize("options", [[], ["--results"]])
+async def test_second_import_applies_or_reports_a_changed_group(regions, cli, file, options):
+    board, groups = f"regrouped-{len(options)}", [{"name": "clan"}, {"name": "league", "size": 9}]
+    kind = {"results": "keep", "windows": [{"name": "year"}]} if options else {}
+    await regions.define(board, rule="sum", groups=groups, **kind)
+
+    async def outcome(clan, tier):
+        file.write_text(f"member,score,at,groups.clan,groups.league\nann,1,{at()},{clan},{tier}")
+        summary = await cli.answers("board", "import", board, file, *options)
+        assert len(summary["warnings"]) == summary["groups_kept"]
+        return summary["imported"], summary["groups_kept"]
+
+    assert await outcome("", "bronze") == (1, 0)
+    assert await outcome("a", "bronze") == (1, 0)
+    assert await outcome("a", "bronze") == (0, 0)
+    assert await outcome("a", "gold") == (0, 1)
+    assert await outcome("b", "bronze") == ((0, 1) if options else (1, 0))
+    assert await group_members(regions, board, "clan") == {"a" if options else "b": {"ann"}}
+    assert await group_members(regions, board, "league") == {"bronze": {"ann"}}
+    if not options:
+        await regions.write("a", board, member="ann", add=1, groups={"clan": "live"})
+        assert await outcome("c", "bronze") == (0, 1)
 
 
 async def test_score_columns_named_like_added_columns_round_trip(regions, cli, file):

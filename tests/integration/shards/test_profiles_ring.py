@@ -238,6 +238,52 @@ async def test_import_from_a_redis_hash_keeps_later_renames(regions):
     assert "profile deleted" in await cli.says("profile", "delete", "r2")
 
 
+async def stored_profiles(regions, players):
+    listed = (await regions.send("a", "GET", "/v1/profiles?limit=1000"))["profiles"]
+    profiles = {row["member"]: (row["name"], row["data"]) for row in listed}
+    return [profiles.get(member) for member in players]
+
+
+async def test_import_changes_data_only_if_the_source_has_it(regions, tmp_path):
+    first, second = players = both_shards("avatar")
+    cli, file, avatar = Cli(regions.ring["a"]), tmp_path / "names", {"avatar": "fox.png"}
+    await rename(regions, "a", dict.fromkeys(players, "Old"), data=avatar)
+    for name, header, end, options in (("A", ",data", ",1", ["--no-data"]), ("B", "", "", [])):
+        file.write_text(f"member,name{header}\n" + "".join(f"{m},{name}{end}\n" for m in players))
+        for changed in (2, 0):
+            assert (await cli.answers("profile", "import", file, *options))["changed"] == changed
+        assert await stored_profiles(regions, players) == [(name, avatar)] * 2
+    rows = [{"member": first, "name": "C"}, {"member": second, "name": "C", "data": None}]
+    file.write_text(json.dumps(rows))
+    await cli.says("profile", "import", file)
+    assert await stored_profiles(regions, players) == [("C", avatar), ("C", None)]
+
+
+async def test_rows_without_a_name_are_counted_and_skipped(regions, tmp_path):
+    cli, file = Cli(regions.ring["a"]), tmp_path / "names.csv"
+    players = [f"unnamed{number}" for number in range(6)]
+    names = ["NULL", "\\N", "", " ", "'-'", '"Ace']
+    file.write_text("member\tname\n" + "".join(map("{}\t{}\n".format, players, names)))
+    assert "--quotes literal" in await cli.fails("profile", "import", file)
+    summary = await cli.answers("profile", "import", file, "--quotes=literal")
+    assert (summary["changed"], summary["unnamed"]) == (2, 4)
+    assert await stored_profiles(regions, players) == [None] * 4 + [("'-'", None), ('"Ace', None)]
+    file.write_bytes(b"\xef\xbb\xbfmember,name,data\r\nunnamed0,NULL,\r\n")  # an export
+    assert len((await cli.answers("profile", "import", file))["warnings"]) == 1
+    assert await stored_profiles(regions, players[:1]) == [("NULL", None)]
+
+
+async def test_name_field_of_a_redis_hash_can_be_selected(regions):
+    cli, url = Cli(regions.ring["a"]), regions.ring["b"].redis_url
+    users = {"nick1": '{"nick": "Ace", "level": 3}', "nick2": '{"nick": null}', "nick3": ""}
+    async with Redis.from_url(url) as redis:
+        await redis.hset("nicks", mapping=users)
+    command = ("profile", "import", url, "--redis-key=nicks", "--redis-json")
+    assert "--name-column" in await cli.fails(*command)
+    assert (await cli.answers(*command, "--name-column=nick"))["unnamed"] == 2
+    assert await stored_profiles(regions, users) == [("Ace", {"level": 3}), None, None]
+
+
 async def test_table_shows_rows_with_and_without_data(regions):
     await regions.board("laps", rule="best")
     entries = [{"member": "ann", "score": 2, "data": "kart"}, {"member": "bob", "score": 1}]
