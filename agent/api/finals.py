@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 
 import structlog
-from aiohttp import web
 
 from agent.api.call import Call
 from agent.api.http.bodies import header_tags, prefers
 from agent.api.http.connections import send
-from agent.api.http.response import AnyResponse, Response
+from agent.api.http.response import AnyResponse, Response, Stream
 from agent.api.http.route import Query
 from agent.api.queries import LIMIT, NAME_CURSOR
 from agent.errors import Malformed, TallyringError, words_of
@@ -70,12 +69,10 @@ def _headers(tag: str) -> dict[str, str]:
     return {"ETag": f'"{tag}"', "Cache-Control": "no-cache"}
 
 
-async def _stream(
-    call: Call, chunks: AsyncIterator[bytes], headers: Mapping[str, str]
-) -> web.StreamResponse:
+async def _stream(call: Call, chunks: AsyncIterator[bytes], headers: Mapping[str, str]) -> Stream:
     """Send an export. Once it has begun, a failure or a stalled client aborts the connection."""
     call.hold(call.frontend.exports, 1)
-    response = web.StreamResponse(headers={**headers, "Content-Type": JSON_LINES})
+    response = Stream(headers={**headers, "Content-Type": JSON_LINES})
     try:
         await response.prepare(call.request)
         if call.request.method == "HEAD":

@@ -17,11 +17,11 @@ from collections.abc import Mapping
 from urllib.parse import parse_qsl, urlencode
 
 import msgspec
-from aiohttp import web
 
 from agent.api.call import Call
 from agent.api.http.bodies import JSON, encode
 from agent.api.http.connections import send
+from agent.api.http.response import Stream
 from agent.api.live_channels import Channel, problem_event
 from agent.background_loop import is_set_within
 from agent.entry import rfc3339
@@ -119,13 +119,13 @@ DRAIN_S = 10.0
 EVENT_STREAM = "text/event-stream"
 
 
-async def show_live(call: Call) -> web.StreamResponse:
+async def show_live(call: Call) -> Stream:
     """Stream a window's top-N page as server-sent events."""
     services, request, query = call.services, call.request, call.query
     # Refuses what is not there before anything is sent: a browser does not connect again then.
     name = await _find_board(call, query["after"])
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    response = web.StreamResponse(headers=headers)
+    response = Stream(headers=headers)
     response.content_type = EVENT_STREAM
     if request.method == "HEAD":
         return response
@@ -159,7 +159,7 @@ async def show_live(call: Call) -> web.StreamResponse:
     return response
 
 
-async def _stream(call: Call, response: web.StreamResponse, channel: Channel, known: str) -> None:
+async def _stream(call: Call, response: Stream, channel: Channel, known: str) -> None:
     """Send a client each state that it does not have, until the stream ends."""
     live, services = call.frontend.live, call.services
     was_stale = False

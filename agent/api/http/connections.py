@@ -9,17 +9,15 @@ from __future__ import annotations
 import asyncio
 import resource
 import socket
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
-from typing import TypeAlias, cast
+from typing import cast
 
 import structlog
 from aiohttp import web
 
 from agent.api.http.problem import problem_response
-from agent.api.http.response import AnyResponse
+from agent.api.http.response import AddHeaders, AnyResponse
 from agent.errors import Malformed
 
 # Each holds about 20 KB; half of the descriptors that the system grants is left for everything
@@ -37,8 +35,6 @@ _UNSENT_OPTION = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 LINGER_S = 2.0
 """After a refusal the rest of a body is still read for so long, so that the client sees it."""
 
-AddHeaders: TypeAlias = Callable[[web.BaseRequest, AnyResponse], None]
-
 _log = structlog.get_logger(__name__)
 
 
@@ -54,8 +50,7 @@ class BoundedServer(web.Server):
         add_headers: AddHeaders,
         connections_max: int | None = None,
     ) -> None:
-        request = partial(_Request, loop=asyncio.get_running_loop())
-        super().__init__(handler, request_factory=request)  # type: ignore[arg-type]  # see Response
+        super().__init__(handler)  # type: ignore[arg-type]  # see Response
         self._add_headers = add_headers
         self._connections_max = connections_max or min(CONNECTIONS_MAX, _raise_descriptors() // 2)
         self._silent: dict[web.RequestHandler, None] = {}  # the longest first
@@ -145,43 +140,12 @@ class Unread:
             handler.transport.abort()
 
 
-class _Request(web.BaseRequest):
-    """A request. aiohttp calls the hook just before it sends the head of any answer."""
-
-    async def _prepare_hook(self, response: web.StreamResponse) -> None:
-        assert isinstance(self.protocol, _Connection)
-        self.protocol.add_headers(self, response)
-
-
-class _WithoutTasks:
-    """The event loop as `RequestHandler.start` uses it, except that tasks are awaited in place.
-
-    aiohttp creates a task per request to isolate context variables, which the agent does not use.
-    That costs two turns of the loop before Python 3.12, from which on it starts them eagerly.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop, self.create_future, self.time = loop, loop.create_future, loop.time
-
-    def create_task(self, coroutine: Awaitable[object]) -> Awaitable[object]:
-        return coroutine
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._loop, name)
-
-
 class _Connection(web.RequestHandler):
     """A connection. Bytes that are not HTTP are answered with a problem, and logged."""
 
     __slots__ = ("add_headers", "unread")
     add_headers: AddHeaders
     unread: Unread
-
-    async def start(self) -> None:
-        """Serve the connection's requests, one after the other."""
-        if sys.version_info < (3, 12):
-            self._loop = cast("asyncio.AbstractEventLoop", _WithoutTasks(self._loop))
-        await super().start()
 
     def pause_writing(self) -> None:
         """Called when the client reads more slowly than the agent sends."""
@@ -202,7 +166,9 @@ class _Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """The answer to bytes that are not an HTTP request; the connection ends with it."""
         if status != 400 or request.writer.output_size > 0:
-            return super().handle_error(request, status, exc, message)
+            failure = super().handle_error(request, status, exc, message)
+            self.add_headers(request, failure)
+            return failure
         what = " ".join((message or "").split())[:200]
         _log.debug("not_http", remote=request.remote, error=type(exc).__name__)  # not what was sent
         response = problem_response(Malformed(f"invalid HTTP request: {what}"))

@@ -7,13 +7,14 @@ cached read. aiohttp still parses requests, manages connections and sends stream
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
-from typing import TypeAlias
+from typing import Protocol, TypeAlias, cast
 
 from aiohttp import web
+from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http import SERVER_SOFTWARE, HttpVersion, HttpVersion11
 
 _WITHOUT_BODY = (HTTPStatus.NO_CONTENT.value, HTTPStatus.NOT_MODIFIED.value)
@@ -52,7 +53,7 @@ class Response:
             ConnectionError: the client has disconnected.
             ValueError: a header contains a line break.
         """
-        await request._prepare_hook(self)  # type: ignore[arg-type]
+        cast("_Connection", request.protocol).add_headers(request, self)
         protocol, body, self.body = request.protocol, self.body, b""
         keep_alive = self.keep_alive = self.keep_alive and request.keep_alive
         now_s = int(time.time())
@@ -73,7 +74,22 @@ class Response:
         """Do nothing, because `prepare` has sent the body."""
 
 
+class Stream(web.StreamResponse):
+    """A response that is sent in parts, with the headers that every response has."""
+
+    async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
+        """Send the head, unless it has been sent."""
+        if not self.prepared:
+            cast("_Connection", request.protocol).add_headers(request, self)
+        return await super().prepare(request)
+
+
 AnyResponse: TypeAlias = Response | web.StreamResponse
+AddHeaders: TypeAlias = Callable[[web.BaseRequest, AnyResponse], None]
+
+
+class _Connection(Protocol):
+    add_headers: AddHeaders
 
 
 @lru_cache(256)

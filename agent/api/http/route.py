@@ -14,14 +14,14 @@ import msgspec
 from aiohttp import web
 
 from agent.api.http.auth import Auth
-from agent.api.http.response import AnyResponse, Response
+from agent.api.http.response import AnyResponse, Response, Stream
 from agent.errors import Malformed
 from agent.limits import REQUEST_BYTES_MAX
 from agent.service.dispatch import Action
 from agent.service.tokens import LOOPBACK, Access, Scope, Token
 
 QueryValue: TypeAlias = int | bool | str | None
-RESPONSE_TYPES = (Response, web.StreamResponse, AnyResponse)
+RESPONSE_TYPES = (Response, Stream, AnyResponse)
 
 
 @dataclass(frozen=True, slots=True)

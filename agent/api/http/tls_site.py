@@ -36,6 +36,7 @@ class TlsSite(web.BaseSite):
 
     def __init__(self, runner: web.ServerRunner, listener: socket.socket, tls: Tls) -> None:
         super().__init__(runner)
+        self._server_runner = runner
         self._listener = listener
         self._tls = tls
         self._accepting: asyncio.Task[None]
@@ -78,7 +79,7 @@ class TlsSite(web.BaseSite):
                     await asyncio.sleep(ACCEPT_RETRY_S)
 
     async def _connect(self, connection: socket.socket, remote: str) -> None:
-        loop, server = asyncio.get_running_loop(), self._runner.server
+        loop, server = asyncio.get_running_loop(), self._server_runner.server
         assert server is not None
         try:
             with connection:
