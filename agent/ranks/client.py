@@ -83,6 +83,7 @@ class RankClient:
     Args:
         url: `redis.url`: of one server, or of Sentinels or a cluster.
         replica: read from a replica, where the primary has any.
+        finder: that of another client with the same arguments, to share what it discovers.
 
     keys: the names of the keys that this agent uses.
     """
@@ -96,6 +97,7 @@ class RankClient:
         *,
         shard: int = 0,
         replica: bool = False,
+        finder: Finder | None = None,
     ) -> None:
         self.keys = Keys(shard)
         servers = Servers.of(url)
@@ -109,9 +111,9 @@ class RankClient:
         self._opened_s: dict[Connection, float] = {}  # idle, in use or being opened
         self._released = asyncio.Event()
         self._idle: list[Connection] = []
-        self._finder = None
-        if servers.kind or (replica and self._endpoint.path is None):
-            self._finder = Finder(servers, TAGS[shard], options, replica=replica)
+        self.finder = finder
+        if finder is None and (servers.kind or (replica and self._endpoint.path is None)):
+            self.finder = Finder(servers, TAGS[shard], options, replica=replica)
         self.is_cluster = servers.kind == "cluster"
         self._siblings: dict[int, RankClient] = {}  # each follows one shard around a cluster
         self._new_sibling = partial(
@@ -144,12 +146,12 @@ class RankClient:
 
     async def by_node(self, shards: Sequence[int]) -> list[tuple[RankClient, list[int]]]:
         """Group shards by the server that stores them, each group with a client for it."""
-        if self._finder is None or not self.is_cluster:
+        if self.finder is None or not self.is_cluster:
             return [(self, list(shards))]
         tags = [TAGS[shard] for shard in shards]
         try:
             async with asyncio.timeout(self._limit_s):
-                nodes = await self._finder.primaries(tags, self.renewal.since_s)
+                nodes = await self.finder.primaries(tags, self.renewal.since_s)
         except (RedisError, OSError) as error:
             self._failed(error)
             raise
@@ -219,7 +221,7 @@ class RankClient:
             return await self._connect()
 
     async def _connect(self) -> Connection:
-        connection, endpoint, finder = Connection(), self._endpoint, self._finder
+        connection, endpoint, finder = Connection(), self._endpoint, self.finder
         self._opened_s[connection] = time.monotonic()
         try:
             if finder is not None:
@@ -256,6 +258,14 @@ _HINTS = {
     "ReadOnlyError": "this server is a replica; promote it or point redis.url at the primary",
     "BusyLoadingError": "Redis is loading its dataset; ranks resume when it finishes",
     "AuthenticationError": "check the username and password in redis.url",
+    "SentinelLoginError": (
+        "check sentinel_username and sentinel_password in redis.url, and that user's ACL"
+    ),
+    "TlsError": (
+        "check the certificate of Redis, the ssl_ca_certs, ssl_certfile and ssl_keyfile in"
+        " redis.url, and that its port uses TLS; changed files are reloaded"
+    ),
+    "BUSY": "Redis is running a long script; wait, or end it with SCRIPT KILL or FUNCTION KILL",
     "NoPermissionError": f"grant this user the ACL rules {ACL_RULES}",
     "NOREPLICAS": ("Redis has fewer replicas than min-replicas-to-write; restart them"),
     "MISCONF": "Redis rejects writes because it cannot save to disk; check its log",

@@ -8,22 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import math
+import ssl
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeAlias, cast
 
 import hiredis
-from redis.asyncio.connection import (
-    DefaultParser,
-    RedisSSLContext,
-    SSLConnection,
-    UnixDomainSocketConnection,
-)
+from redis.asyncio.connection import DefaultParser, SSLConnection, UnixDomainSocketConnection
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import InvalidResponse, RedisError, ResponseError
 
 from agent.errors import words_of
+from agent.ranks.tls_files import RedisTls
+from agent.tls import describe
 
 REDIS_PORT = 6_379
 
@@ -32,13 +30,17 @@ Command: TypeAlias = tuple[str | bytes | int, ...]
 _pack = cast("Callable[[Command], bytes]", hiredis.pack_command)
 
 
+class TlsError(RedisConnectionError):
+    """The TLS files are unusable, or one side rejected the handshake."""
+
+
 @dataclass(frozen=True, slots=True)
 class Endpoint:
     """Where and how to connect. If `path` is set, that Unix socket is used instead of `address`."""
 
     address: Address
     path: str | None
-    tls: RedisSSLContext | None
+    tls: RedisTls | None
     username: str | None
     password: str | None
     db: int
@@ -54,7 +56,7 @@ class Endpoint:
         return cls(
             address=(options.get("host", "localhost"), int(options.get("port", REDIS_PORT))),
             path=options.get("path", "") if kind is UnixDomainSocketConnection else None,
-            tls=SSLConnection(**tls).ssl_context if kind is SSLConnection else None,
+            tls=RedisTls(tls) if kind is SSLConnection else None,
             username=options.get("username"),
             password=options.get("password"),
             db=options.get("db", 0),
@@ -91,16 +93,17 @@ class Connection(asyncio.Protocol):
         """Connect, authenticate and select the database. The caller closes it, even on failure."""
         self._endpoint, loop = endpoint, self._loop
         try:
+            tls = endpoint.tls.context() if endpoint.tls else None
+        except (OSError, ValueError) as error:
+            raise TlsError(f"cannot load the TLS files: {describe(error)}") from error
+        try:
             async with asyncio.timeout(endpoint.connect_timeout_s):
                 if endpoint.path is not None:
                     await loop.create_unix_connection(lambda: self, endpoint.path)
                 else:
-                    tls = endpoint.tls.get() if endpoint.tls else None
                     await loop.create_connection(lambda: self, *endpoint.address, ssl=tls)
-        except (OSError, ValueError) as error:  # ValueError: an invalid host name or TLS option
-            raise RedisConnectionError(
-                f"cannot connect to {endpoint}: {words_of(error)}"
-            ) from error
+        except (OSError, ValueError) as error:  # ValueError: an invalid host name
+            raise _connection_error(f"cannot connect to {endpoint}", error) from error
         if endpoint.username:
             await self.call("AUTH", endpoint.username, endpoint.password or "")
         elif endpoint.password:
@@ -202,5 +205,10 @@ class Connection(asyncio.Protocol):
             self._waiter.set_result(None)
 
     def _closed(self, cause: Exception | None = None) -> RedisConnectionError:
-        reason = f": {words_of(cause)}" if cause else ""
-        return RedisConnectionError(f"the connection to {self._endpoint} was closed{reason}")
+        return _connection_error(f"the connection to {self._endpoint} was closed", cause)
+
+
+def _connection_error(text: str, cause: Exception | None) -> RedisConnectionError:
+    if isinstance(cause, ssl.SSLError):
+        return TlsError(f"{text}: {describe(cause)}")
+    return RedisConnectionError(f"{text}: {words_of(cause)}" if cause else text)

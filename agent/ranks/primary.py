@@ -3,6 +3,7 @@
 All keys of a shard have one hash tag, so in a cluster one primary has them all. A client needs that
 server's address and nothing else. It is looked for at each new connection, and there is a new one
 after each error: so failovers, moved slots and demoted primaries heal without more.
+While no Sentinel responds, the last address that they reported stays in use.
 """
 
 from __future__ import annotations
@@ -16,17 +17,25 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
+import structlog
+from redis.exceptions import AuthenticationError, NoPermissionError, RedisError, ResponseError
 from redis.exceptions import ConnectionError as NoServerError
-from redis.exceptions import RedisError, ResponseError
 
 from agent.errors import words_of
-from agent.ranks.connection import REDIS_PORT, Address, Connection, Endpoint
+from agent.ranks.connection import REDIS_PORT, Address, Connection, Endpoint, TlsError
 
 SLOTS = 16_384
 ASK_S = 1.0  # for one server that is asked where another one is
 HEDGE_S = 0.1  # without a response, until the next server is asked as well
 KNOWN_S = 0.2  # for which the answer holds: connections are often made together
+SENTINEL_RETRY_S = 5.0  # after none has responded: a request to frozen ones delays a command
 SENTINEL_PORT = 26_379
+
+logger = structlog.get_logger()
+
+
+class SentinelLoginError(NoServerError):
+    """A Sentinel rejected the credentials, or a command that discovery needs."""
 
 
 class Servers(NamedTuple):
@@ -35,7 +44,7 @@ class Servers(NamedTuple):
     kind: "" for one address, "sentinel" or "cluster" for several that know others.
     url: as redis-py takes it, with the first address.
     service: the primary's name at the Sentinels.
-    sentinel_password: theirs, which often have none.
+    sentinel_password, sentinel_username: the login at the Sentinels, which often need none.
     """
 
     kind: str
@@ -43,6 +52,7 @@ class Servers(NamedTuple):
     addresses: tuple[Address, ...]
     service: str = ""
     sentinel_password: str | None = None
+    sentinel_username: str | None = None
 
     @classmethod
     def of(cls, url: str) -> Servers:
@@ -72,6 +82,7 @@ class Servers(NamedTuple):
         elif not service:
             raise ValueError("needs the Sentinel service name as its path, for example /main")
         password = query.pop("sentinel_password", None)
+        username = query.pop("sentinel_username", None)
         host, port = addresses[0]
         shown = f"[{host}]" if ":" in host else host
         plain = f"{scheme}://{user}{at}{shown}:{port}/{database}"
@@ -81,6 +92,7 @@ class Servers(NamedTuple):
             addresses,
             service,
             password,
+            username,
         )
 
 
@@ -117,10 +129,11 @@ class Finder:
         self._discovered: Sequence[Address] = ()  # the cluster's nodes, as last reported
         self._preferred = self._configured[0]  # the last server that knew the primary
         if self._kind == "sentinel":
-            password = servers.sentinel_password
-            self._endpoint = replace(self._endpoint, username=None, password=password)
+            username, password = servers.sentinel_username, servers.sentinel_password
+            self._endpoint = replace(self._endpoint, username=username, password=password)
         self._found: Sequence[Address] = ()
         self._found_s = 0.0
+        self._retry_s = 0.0  # while the Sentinels are unreachable, when to try them again
         self._owners: dict[range, list[Address]] = {}  # of a cluster's slots
 
     @property
@@ -135,10 +148,30 @@ class Finder:
             redis.exceptions.ConnectionError: none of the known servers can tell.
         """
         if self._found_s <= max(since_s, time.monotonic() - KNOWN_S):
-            self._found = await self._find()
-            self._found_s = time.monotonic()
+            if self._kind == "sentinel" and self._found:
+                await self._refresh_or_keep()
+            else:
+                self._found, self._found_s = await self._find(), time.monotonic()
         primary, *replicas = self._found
         return random.choice(replicas) if replicas and self._replica else primary  # noqa: S311
+
+    async def _refresh_or_keep(self) -> None:
+        """Query the Sentinels, unless that has failed recently."""
+        if time.monotonic() < self._retry_s:
+            return
+        was_failing = bool(self._retry_s)
+        if was_failing:  # other callers need not wait as well
+            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
+        try:
+            self._found, self._found_s = await self._find(), time.monotonic()
+            self._retry_s = 0.0
+        except NoServerError as error:
+            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
+            if not was_failing:
+                logger.warning("sentinels_unreachable", error=str(error), effect="no failover")
+        except asyncio.CancelledError:  # frozen Sentinels can outlast the caller's time limit
+            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
+            raise
 
     async def primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None]:
         """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
@@ -156,15 +189,16 @@ class Finder:
         """
         addresses = list(dict.fromkeys((self._preferred, *self._configured, *self._discovered)))
         servers: list[Address] = []
-        cause = ""
+        cause, kind = "", NoServerError
 
         async def request(address: Address) -> None:
-            nonlocal servers, cause
+            nonlocal servers, cause, kind
             try:
                 if reported := await self._request(address):
                     servers, self._preferred = reported, address
             except (RedisError, OSError) as error:
-                cause = f": {words_of(error)}"
+                if kind is NoServerError:  # a rejection says more than an unreachable server
+                    cause, kind = f": {words_of(error)}", self._kind_of(error)
 
         remaining, pending = addresses.copy(), set[asyncio.Task[None]]()
         async with asyncio.TaskGroup() as group:
@@ -179,7 +213,13 @@ class Finder:
         if servers:
             return servers
         names = ", ".join(f"{host}:{port}" for host, port in addresses)
-        raise NoServerError(f"could not discover the primary from {names}{cause}")
+        raise kind(f"could not discover the primary from {names}{cause}")
+
+    def _kind_of(self, error: Exception) -> type[NoServerError]:
+        """The error type that selects the right hint."""
+        if self._kind == "sentinel" and isinstance(error, AuthenticationError | NoPermissionError):
+            return SentinelLoginError
+        return type(error) if isinstance(error, TlsError | AuthenticationError) else NoServerError
 
     async def _request(self, address: Address) -> list[Address]:
         server = Connection()

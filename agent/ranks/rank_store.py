@@ -27,8 +27,9 @@ class RankStore:
         self.url = url
         self.embedded = embedded
         self.writes = RankClient(url, timeout_s, WRITE_CONNECTIONS_MAX, shard=shard)
+        renewal, finder = self.writes.renewal, self.writes.finder
         self.reads = RankClient(
-            url, timeout_s, READ_CONNECTIONS_MAX, self.writes.renewal, shard=shard
+            url, timeout_s, READ_CONNECTIONS_MAX, renewal, shard=shard, finder=finder
         )
         self.replica = (
             RankClient(url, timeout_s, READ_CONNECTIONS_MAX, shard=shard, replica=True)

@@ -15,17 +15,18 @@ from tests.integration.fixtures.projection_rig import config_of
 
 def test_one_address_is_left_as_it_is() -> None:
     for url in ("redis://:pw@h:1/2?a=b", "rediss://h", "unix:///run/redis.sock"):
-        assert Servers.of(url) == ("", url, (), "", None)
+        assert Servers.of(url) == ("", url, (), "", None, None)
 
 
 def test_sentinels_have_a_service_and_a_password_of_their_own() -> None:
     url = "redis+sentinel://me:p%40w@a:1,b,[::1]:3/main/2?sentinel_password=x&ssl_ca_certs=/ca"
-    assert Servers.of(url) == (
+    assert Servers.of(f"{url}&sentinel_username=watcher") == (
         "sentinel",
         "redis://me:p%40w@a:1/2?ssl_ca_certs=%2Fca",
         (("a", 1), ("b", 26379), ("::1", 3)),
         "main",
         "x",
+        "watcher",
     )
 
 
@@ -35,9 +36,9 @@ def test_a_cluster_has_nodes_alone() -> None:
 
 
 def test_servers_are_asked_with_the_same_tls_options() -> None:
-    url = "rediss+cluster://a?ssl_cert_reqs=none&ssl_check_hostname=no&ssl_ca_path=/ca"
-    tls = RankClient(url, 1.0, 1)._finder._endpoint.tls
-    assert (tls.cert_reqs, tls.check_hostname, tls.ca_path) == (ssl.CERT_NONE, False, "/ca")
+    url = "rediss+cluster://a?ssl_cert_reqs=none&ssl_check_hostname=no"
+    context = RankClient(url, 1.0, 1).finder._endpoint.tls.context()
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_NONE, False)
 
 
 @pytest.mark.parametrize(

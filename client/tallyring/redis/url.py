@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -9,6 +10,7 @@ import redis
 from redis.asyncio.connection import Connection, parse_url
 
 _PORTS = {"sentinel": 26_379, "cluster": 6_379}
+_TLS_FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 # An agent accepts these, but the reader sets its own deadline, retries and response format.
 _IGNORED = (
     *("timeout", "retry_on_timeout", "socket_read_size", "lib_name", "lib_version"),
@@ -26,7 +28,7 @@ class RedisUrl(NamedTuple):
     kind: str
     addresses: list[tuple[str, int]]
     service: str
-    sentinel_password: str | None
+    sentinel_login: dict[str, str | None]
     connections_max: int | None
     options: dict[str, Any]
 
@@ -59,12 +61,21 @@ class RedisUrl(NamedTuple):
         options: dict[str, Any] = dict(parse_url(url))
         for name in (*_IGNORED, *(("host", "port") if kind else ())):
             options.pop(name, None)
-        password = options.pop("sentinel_password", None)
+        login = {name: options.pop(f"sentinel_{name}", None) for name in ("username", "password")}
         connections_max = options.pop("max_connections", None)
         if scheme == "rediss":
             _normalize_tls(options)
         _check(options, may_hold_password="@" in query)
-        return cls(kind, addresses, service, password, connections_max, options)
+        return cls(kind, addresses, service, login, connections_max, options)
+
+    def tls_versions(self) -> list[tuple[int, int, int]]:
+        """A value that changes when a TLS file of this URL is renewed."""
+        paths = [Path(self.options[name]) for name in _TLS_FILES if name in self.options]
+        try:
+            stats = [path.stat() for path in paths]
+        except OSError:
+            return []
+        return [(stat.st_ino, stat.st_size, stat.st_ctime_ns) for stat in stats]
 
 
 def _normalize_tls(options: dict[str, Any]) -> None:

@@ -278,6 +278,7 @@ class LostByPeer(ConnectionError):
         ("LOADING Redis is loading the dataset in memory", "ranks resume"),
         ("NOAUTH Authentication required.", "password in redis.url"),
         ("NOPERM this user has no permissions", "+evalsha"),
+        ("BUSY Redis is busy running a script.", "SCRIPT KILL"),
         ("NOREPLICAS Not enough good replicas to write.", "min-replicas"),
         ("MISCONF Redis is configured to save RDB snapshots", "check its log"),
         ("MASTERDOWN Link with MASTER is down", "restore replication"),
