@@ -11,19 +11,27 @@ is a sum over distinct duplicates, so none subtracts too much.
 The part of the amounts that is not listed comes from buckets up to `floor`. That covers the oldest
 duplicates once the body is full, and values of older versions: 0.1 writes no body, and 0.2 only the
 newest bucket. Both read these values correctly.
+
+Discounts need each duplicate's position, so whatever a full body drops moves to an archive cell.
+It subtracts nothing, and its slot has the key and a number that is no incarnation:
+
+    V key 2**63+hash    (0, 0, whether it names the original: 4 bytes | [inc, duplicate])
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
 
 from agent.crdt.cell import Value
+from agent.crdt.slot import key_in
 from agent.limits import BODY_BYTES_MAX, COUNTER_SLOT_MAX
 
 _BUCKETS = 2**32
+_ARCHIVE = 2**63
 
 
 class Counted(NamedTuple):
@@ -56,6 +64,7 @@ class Compensation(NamedTuple):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[int, list[Duplicate]]).decode
+_decode_archived = msgspec.msgpack.Decoder(tuple[int, Duplicate]).decode
 
 
 def of_duplicate(bucket: int, amount: int, after: int, original: Counted | None = None) -> Value:
@@ -74,6 +83,48 @@ def union(current: Value, other: Value) -> Value | None:
     listed = {d.bucket: d for each in both for d in each.duplicates if d.bucket > floor}
     value = _pack(Compensation(floor, unlisted, sorted(listed.values())))
     return value if value[:2] > current[:2] else None
+
+
+def archive_cells(slot: bytes, merged: Value, *parts: Value) -> list[tuple[bytes, Value]]:
+    """The cells for the duplicates of `parts` that their union had no room to list in full."""
+    inc, listed, unpacked = key_in(slot)[1], unpack(merged).duplicates, [*map(unpack, parts)]
+    floor, cells = max(part.floor for part in unpacked), []
+    for duplicate in (each for part in unpacked for each in part.duplicates):
+        if duplicate.bucket > floor and duplicate not in listed:
+            digest = blake2b(_encode((inc, duplicate.bucket)), digest_size=8).digest()
+            body = (duplicate.original is not None).to_bytes(4) + _encode((inc, duplicate))
+            cells.append(
+                (slot[:-8] + (_ARCHIVE | int.from_bytes(digest)).to_bytes(8), (0, 0, body))
+            )
+    return cells
+
+
+def is_archive(slot: bytes) -> bool:
+    """Whether the slot of a compensation is that of an archive cell."""
+    return int.from_bytes(slot[-8:]) >= _ARCHIVE
+
+
+def unpack_archived(value: Value) -> tuple[int, Duplicate] | None:
+    """The incarnation and the duplicate in an archive cell; None if it is invalid."""
+    try:
+        return _decode_archived(value[2][4:])
+    except msgspec.MsgspecError:
+        return None
+
+
+def restored(packed: Compensation, archived: Iterable[Duplicate]) -> Compensation:
+    """List archived duplicates again, as far as the compensation cancels them."""
+    floor, unlisted, duplicates = packed
+    listed = {duplicate.bucket: duplicate for duplicate in duplicates}
+    for duplicate in archived:
+        if duplicate.bucket not in listed:
+            added, subtracted = _sum((0, 0), [duplicate])
+            if duplicate.bucket <= floor and added <= unlisted[0] and subtracted <= unlisted[1]:
+                unlisted = unlisted[0] - added, unlisted[1] - subtracted
+                listed[duplicate.bucket] = duplicate
+        elif duplicate.original is not None:
+            listed[duplicate.bucket] = duplicate
+    return Compensation(floor, unlisted, [*listed.values()])
 
 
 def unpack(value: Value) -> Compensation:

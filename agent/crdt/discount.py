@@ -19,7 +19,7 @@ from typing import TypeAlias
 from agent.crdt import compensation
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
 from agent.crdt.cell import Value
-from agent.crdt.compensation import Counted
+from agent.crdt.compensation import Counted, Duplicate
 from agent.crdt.slot import Kind, is_of_key, key_in, prefix_of_key, slot_of_key
 
 Cell: TypeAlias = tuple[bytes, Value]
@@ -115,15 +115,21 @@ def resolved(cells: Sequence[Cell]) -> list[Cell]:
 def _duplicates_by_key(cells: Iterable[Cell]) -> Iterator[dict[Counted, Counted | None]]:
     """For each key, its cancelled entries and the entries that they duplicate."""
     by_key = defaultdict[bytes, dict[Counted, Counted | None]](dict)
-    compensations = (cell for cell in cells if cell[0][0] == Kind.COMPENSATION)
-    for slot, value in sorted(compensations):
-        if is_of_key(slot) and slot[:-8] not in (DISCOUNT_PREFIX, _OLD_PREFIX):
-            key, inc = key_in(slot)
-            _, (added, subtracted), listed = compensation.unpack(value)
-            for amount in filter(None, (added, -subtracted)):
-                by_key[key][Counted(inc, amount, 1)] = None  # unlisted duplicates are the oldest
-            for each in listed:
-                by_key[key][Counted(inc, each.amount, each.after)] = each.original
+    archived = defaultdict[tuple[bytes, int], list[Duplicate]](list)
+    packed = {}
+    for slot, value in sorted(cell for cell in cells if cell[0][0] == Kind.COMPENSATION):
+        if not is_of_key(slot) or slot[:-8] in (DISCOUNT_PREFIX, _OLD_PREFIX):
+            continue
+        if not compensation.is_archive(slot):
+            packed[key_in(slot)] = compensation.unpack(value)
+        elif archive := compensation.unpack_archived(value):
+            archived[key_in(slot)[0], archive[0]].append(archive[1])
+    for (key, inc), its in packed.items():
+        _, (added, subtracted), listed = compensation.restored(its, archived[key, inc])
+        for amount in filter(None, (added, -subtracted)):
+            by_key[key][Counted(inc, amount, 1)] = None  # merged by an older version: the oldest
+        for each in listed:
+            by_key[key][Counted(inc, each.amount, each.after)] = each.original
     return iter(by_key.values())
 
 

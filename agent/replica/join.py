@@ -369,9 +369,22 @@ class Join:
     def _cancel(self, cell: Key, entries: Value) -> None:
         """Extend a compensation or a discount, unless it already covers these entries."""
         current = self.batch.row(cell)
-        union = discount.union if discount.is_discount(cell[2]) else compensation.union
-        value = entries if current is None else union(current.value, entries)
+        if current is None:
+            value: Value | None = entries
+        elif discount.is_discount(cell[2]):
+            value = discount.union(current.value, entries)
+        elif value := compensation.union(current.value, entries):
+            for slot, archived in compensation.archive_cells(
+                cell[2], value, current.value, entries
+            ):
+                self._raise_cell((*cell[:2], slot), archived)
         if value is not None:
+            self._raise_cell(cell, value)
+
+    def _raise_cell(self, cell: Key, value: Value) -> None:
+        """Write a tallied cell, unless it already has this value or a greater one."""
+        current = self.batch.row(cell)
+        if current is None or value > current.value:
             self.batch.write(cell, value)
             self.update_total(self.batch.rows[cell], current)
 

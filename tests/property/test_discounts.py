@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition
+from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import discount
 from agent.crdt.adjustment import Action, Adjustment, adjustment_in
@@ -148,6 +149,27 @@ def test_random_histories_match_the_oracle(seed):
     check_equal(agents)
     oracle.facts.update(*(each.facts for each in oracles.values()))
     assert (score(agent) or 0, sliding(agent)) == oracle.scores()
+
+
+@pytest.mark.parametrize("discounted", [0, 3, 100])
+@pytest.mark.parametrize("faulty", "ab")
+def test_a_discount_with_more_duplicates_than_a_compensation_lists(faulty, discounted):
+    """Both agents count one key 100 times, `a` first. The discount covers the first uses."""
+    agents = a, b, c = three(SUM)
+    run(agents, "a+50 b+1000")
+    agent = a if faulty == "a" else b
+    for use in range(101):
+        now = NOW_MS + (use + 1) * 2 * RECORD_BUCKET_MS
+        if use == discounted:
+            agent.must(discount_of(agent, faulty), now_ms=now)
+        if use < 100:
+            a.must(play("sum", 10, now, "k"), now_ms=now)
+            b.must(play("sum", 10, now, "k"), play("sum", 1), now_ms=now + 1)
+    meet(*agents, now_ms=now)
+    check_equal(agents)
+    check_totals(c)
+    expected = 2_150 - (50 + 10 * discounted if faulty == "a" else 1_000 + discounted)
+    assert (score(c), projected(c), sliding(c)) == (expected,) * 3
 
 
 def test_a_sliding_window_resolves_each_bucket_separately():

@@ -32,7 +32,7 @@ from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, spaces_near
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
-from agent.crdt import counter, discount, hybrid_clock, idempotency_record, result
+from agent.crdt import compensation, counter, discount, hybrid_clock, idempotency_record, result
 from agent.crdt.cell import Key, Row
 from agent.crdt.idempotency_record import EffectParts, IdempotencyRecord
 from agent.crdt.own_counter import (
@@ -172,6 +172,8 @@ class Sum(ScoringRule):
             up = slot[0] == Kind.UP
             word, amount = ("added", major) if up else ("taken away", -major)
             return [Part(word, incarnation_of(slot), amount, minor)]
+        if not major and not minor and compensation.is_archive(slot):
+            return []
         key, inc = key_and_incarnation(slot)
         word = "counted twice" if key else "discounted by an operator"  # no entry has an empty key
         return [Part(word, inc, minor - major, None, key or None)]
