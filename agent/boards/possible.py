@@ -81,6 +81,7 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.GROUP: (_HYBRID, _COUNTS),
     Kind.SEAT: (_PAST, _COUNTS),
     Kind.DIVISION: (_COUNTS, _COUNTS),
+    Kind.RECENT_KEYS: (_COUNTS, _COUNTS),
     Kind.DEFINITION: ((0, (GENERATION_MAX + 1 << 32) - 1), _HYBRID),
     Kind.GENERATION: ((0, GENERATION_MAX), _POSITIVE),
     Kind.AGENT: ((0, 2 * EPOCH_MAX), (Status.ACTIVE, Status.REMOVED)),

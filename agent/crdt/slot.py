@@ -41,6 +41,7 @@ class Kind(IntEnum):
     GROUP = ord("Q")  # name: a member's group, by grouping
     SEAT = ord("U")  # name: a member's division, by grouping
     DIVISION = ord("Y")  # replica: the division being filled; part = grouping, NUL, tier
+    RECENT_KEYS = ord("J")  # one: the times of a member's last undated, keyed entries with groups
     DEFINITION = ord("D")  # name: a board's definition, by the agent that wrote it
     GENERATION = ord("G")  # one: a board's generation
     AGENT = ord("R")  # one: an agent's status and address
@@ -61,6 +62,7 @@ KINDS_OF_ONE = frozenset(
         Kind.LATEST,
         Kind.ADJUSTMENT,
         Kind.OVERLAY,
+        Kind.RECENT_KEYS,
         Kind.GENERATION,
         Kind.AGENT,
         Kind.ERASURE,

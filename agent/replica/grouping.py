@@ -19,6 +19,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
 from agent.entry import Entry, given_time, load_time_ms
 from agent.errors import Malformed, Refused, drop_frames
+from agent.replica.undated_retries import UndatedRetries, recent_key_cells
 
 _groups_of = attrgetter("groups")
 
@@ -102,6 +103,8 @@ def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadS
         add = reads.cells.add
         for entry, _, routes in _routed(board, [*filter(_groups_of, entries)], writer):
             member = entry.member.encode("utf-8", "replace")
+            if entry.key is not None:
+                reads.cells.update(recent_key_cells(board, entry, writer))
             for name in entry.groups or ():
                 if slot := slots.get(name):
                     for route in routes:
@@ -113,7 +116,8 @@ def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc:
     """Count entries by the board's rule, and assign their groups; see `Effect.refused`."""
     if not any(map(_groups_of, batch.entries)):
         return count_each(board.scoring, board, batch, cells, writer, hlc)
-    assigner = GroupWriter(board, cells, writer)
+    retries = UndatedRetries(board, batch, cells, writer)
+    batch, assigner = retries.batch, GroupWriter(board, cells, writer)
     named: list[Sequence[Named]] = []
     invalid: dict[int, Refused] = {}
     for place, entry in enumerate(batch.entries):
@@ -140,6 +144,7 @@ def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc:
                     ):
                         assign(route.space, member, each, at_ms)
     effect.values.update(assigner.values)
+    retries.remember(effect)
     return effect
 
 

@@ -12,7 +12,7 @@ from agent.boards.definition import Definition, changeable, check
 from agent.boards.groupings import Grouping, groups_in, parse_group
 from agent.boards.rules.base import Group
 from agent.boards.windows.spec import WindowSpec
-from agent.crdt import group
+from agent.crdt import group, recent_keys
 from agent.crdt.slot import Kind
 from agent.entry import Entry
 from agent.errors import Conflict, Malformed, Refused
@@ -134,6 +134,44 @@ def test_a_duplicate_adds_a_missing_group_but_changes_none(options):
         agent.write("b", Entry("m", add=1, at=NOW_MS, key="k", groups=groups))
         assert groups_of(agent, window=TODAY).get("country") == expected
     assert agent.score("b", TODAY) == 1
+
+
+@pytest.mark.parametrize("one_batch", [False, True])
+@pytest.mark.parametrize("rule", ["best", "latest", "distinct", "unique"])
+def test_an_undated_retry_does_not_move_a_member_back(rule, one_batch):
+    def keyed(key, country, number):
+        value = {"score": number} if rule in ("best", "latest") else {"actor": f"p{number}"}
+        return Entry("m", key=key, groups={"country": country}, **value)
+
+    a, b = three(Definition(rule=rule, windows=WINDOWS, groups=GROUPINGS), names="ab")
+    first, repeated, moved = keyed("k1", "DE", 7), keyed("k2", "DE", 5), keyed("k3", "AT", 6)
+    if one_batch:
+        a.write("b", first, repeated, moved, first)
+    else:
+        for step, each in enumerate((first, repeated, moved)):
+            a.write("b", each, now_ms=NOW_MS + step)
+    meet(a, b)
+    score = a.score("b", "all")
+    for agent in (a, b):
+        agent.write("b", first, repeated, now_ms=NOW_MS + 10)
+        assert groups_of(agent) == groups_of(agent, window=TODAY) == {"country": "AT"}
+        assert agent.score("b", "all") == score
+    a.write("b", first, now_ms=NOW_MS + DAY_MS)
+    assert (groups_of(a), groups_of(a, window="day:2026-12-01")) == ({"country": "AT"}, {})
+    a.write("b", keyed("k1", "FR", 7), now_ms=NOW_MS + DAY_MS)  # the same key, but no retry
+    assert groups_of(a) == {"country": "FR"}
+    meet(a, b, now_ms=NOW_MS + DAY_MS)
+    check_equal([a, b])
+
+
+def test_recent_keys_are_bounded_and_their_encoding_is_frozen():
+    value = recent_keys.with_entry(None, b"12345678", 258)
+    assert value == (258, 0, b"12345678\0\0\0\0\0\0\1\2")
+    for number in range(16):
+        assert recent_keys.time_of(value, b"12345678") == 258
+        value = recent_keys.with_entry(value, number.to_bytes(8), 258)
+    assert recent_keys.time_of(value, b"12345678") is None
+    assert recent_keys.time_of((1, 0, b"corrupt"), b"12345678") is None
 
 
 def test_a_delayed_entry_does_not_override_a_repeated_group():

@@ -1,0 +1,72 @@
+"""Recognizes retries of entries that name groups and have a key, but no time.
+
+Boards that store keys require a time. On the others, such a retry would move its member back into
+the group that it names, so it is counted at the time of its original instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import blake2b
+
+from msgspec.structs import replace
+
+from agent.boards.catalog import Board
+from agent.boards.rules.base import Cells, Effect, Group, Writer
+from agent.crdt import recent_keys
+from agent.crdt.cell import Key
+from agent.crdt.slot import Kind
+from agent.entry import Entry, given_time
+
+_STORED_KEYS = frozenset({Kind.COMPENSATION, Kind.RESULT})
+
+
+def recent_key_cells(board: Board, entry: Entry, writer: Writer) -> Iterator[Key]:
+    """The cells that remember an entry; none if it needs no remembering."""
+    if entry.key is None or not entry.groups or given_time(entry) is not None:
+        return
+    if board.scoring.kinds.isdisjoint(_STORED_KEYS):
+        member = entry.member.encode("utf-8", "replace")
+        for route in writer.routing(board).at(writer.now_ms).open:
+            yield route.space, member, recent_keys.SLOT
+
+
+class UndatedRetries:
+    """Dates the retries in one batch, and remembers its new entries.
+
+    Attributes:
+        batch: the batch to count, in which each retry has its original's time.
+    """
+
+    def __init__(self, board: Board, batch: Group, cells: Cells, writer: Writer) -> None:
+        self._cells, self._now_ms = cells, writer.now_ms
+        self._new: dict[bytes, tuple[int, list[Key]]] = {}  # by fingerprint: index and cells
+        entries = list(batch.entries)
+        for place, entry in enumerate(entries):
+            if entry.key is None or not (keys := [*recent_key_cells(board, entry, writer)]):
+                continue
+            fingerprint = _fingerprint(entry)
+            times = [recent_keys.time_of(cells.value(key), fingerprint) for key in keys]
+            if known := [at_ms for at_ms in times if at_ms is not None]:
+                entries[place] = replace(entry, at=min(*known, writer.now_ms))
+            elif fingerprint in self._new:
+                entries[place] = replace(entry, at=writer.now_ms)
+            else:
+                self._new[fingerprint] = batch.indexes[place], keys
+        self.batch = Group(batch.board, entries, batch.indexes)
+
+    def remember(self, effect: Effect) -> None:
+        """Add the accepted new entries to their cells in `effect`."""
+        refused = {index for index, _ in effect.refused}
+        for fingerprint, (index, keys) in self._new.items():
+            for key in () if index in refused else keys:
+                current = effect.values.get(key) or self._cells.value(key)
+                effect.values[key] = recent_keys.with_entry(current, fingerprint, self._now_ms)
+
+
+def _fingerprint(entry: Entry) -> bytes:
+    """Covers the content too, because these boards let other entries reuse a key."""
+    score = sorted(entry.score.items()) if isinstance(entry.score, dict) else entry.score
+    groups = sorted((entry.groups or {}).items())
+    text = ascii((entry.member, entry.key, str(score), entry.actor, entry.present, groups))
+    return blake2b(text.encode(), digest_size=recent_keys.FINGERPRINT_BYTES).digest()
