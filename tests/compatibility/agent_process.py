@@ -5,10 +5,14 @@ import os
 import signal
 import subprocess
 import sys
+import tarfile
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime
+from http.client import HTTPConnection
 from pathlib import Path
+
+import pytest
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
@@ -16,6 +20,38 @@ from cluster.local_ring.agent import free_port
 
 ROOT = Path(__file__).parents[2]
 RELEASES = Path(__file__).with_name("releases")
+FINALS = Path(__file__).with_name("finals")
+
+
+def export_release(commit, folder):
+    """Extract a release's code from git and return its tree. Skips a test without that history."""
+    export = ["git", "archive", commit, "agent", "client", "cluster", "docs/guides"]
+    extract = ["tar", "-x"]
+    try:
+        archive = subprocess.run(export, cwd=ROOT, capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f"commit {commit} is not in the git history")
+    tree = folder / commit
+    tree.mkdir()
+    subprocess.run(extract, cwd=tree, input=archive.stdout, check=True)
+    return tree
+
+
+def unpack(path, folder):
+    """Extract a recorded data folder."""
+    folder.mkdir(0o700)
+    with tarfile.open(path) as tar:
+        for entry in tar:
+            (folder / entry.name).parent.mkdir(0o700, parents=True, exist_ok=True)
+            (folder / entry.name).write_bytes(tar.extractfile(entry).read())
+
+
+def without_new_fields(current, recorded):
+    if isinstance(recorded, dict):
+        return {name: without_new_fields(current[name], recorded[name]) for name in recorded}
+    if isinstance(recorded, list):
+        return [without_new_fields(*pair) for pair in zip(current, recorded, strict=True)]
+    return current
 
 
 def wait_for(read, expected=True):
@@ -37,7 +73,7 @@ class Agent:
 
     def __init__(self, folder, name, now, tree=ROOT, seeds=(), *, shards=1, clock="manual"):
         self.tree, self.data_dir, self.config = tree, folder / name, folder / f"{name}.toml"
-        self.process = None
+        self.process, self.shards = None, shards
         address = f"127.0.0.1:{free_port(count=shards)}"
         self.api = Api(f"http://{address}", None, as_json=True)
         shift_ms = round((datetime.fromisoformat(now).timestamp() - time.time()) * 1000)
@@ -88,6 +124,13 @@ class Agent:
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
+
+    def fetch(self, url):
+        """The status and body of any response to a GET."""
+        with closing(HTTPConnection(self.api.url.removeprefix("http://"), timeout=30)) as http:
+            http.request("GET", url)
+            response = http.getresponse()
+            return response.status, response.read()
 
     def set_clock(self, now):
         self.api.send("POST", "/v1/clock", {"now": now})

@@ -9,7 +9,7 @@ import pytest
 
 from agent.boards.final_rows import FinalRow, pack_chunk
 from cluster.commands.terminal import CommandError
-from tests.compatibility.agent_process import ROOT, Agent, wait_for
+from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
 
 RELEASE = "4d0c380"
@@ -19,15 +19,7 @@ BOARD = {"rule": "sum", "ties": "member", "windows": [{"name": "all"}, {"name": 
 
 @pytest.fixture
 def released_tree(tmp_path):
-    export, unpack = ["git", "archive", RELEASE, "agent"], ["tar", "-x"]
-    try:
-        archive = subprocess.run(export, cwd=ROOT, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"commit {RELEASE} is not in the git history")
-    tree = tmp_path / RELEASE
-    tree.mkdir()
-    subprocess.run(unpack, cwd=tree, input=archive.stdout, check=True)
-    return tree
+    return export_release(RELEASE, tmp_path)
 
 
 def entries(side, count):

@@ -2,7 +2,6 @@
 
 import json
 import sqlite3
-import tarfile
 from contextlib import closing
 
 import pytest
@@ -11,7 +10,7 @@ from click.testing import CliRunner
 from cluster.cli import main
 from cluster.commands.terminal import CommandError
 from tests.compatibility import history
-from tests.compatibility.agent_process import RELEASES, Agent, wait_for
+from tests.compatibility.agent_process import RELEASES, Agent, unpack, wait_for, without_new_fields
 
 UPGRADED_AT = "2025-03-04T12:10:00Z"
 
@@ -26,21 +25,6 @@ def run(*arguments):
     result = CliRunner().invoke(main, [*map(str, arguments), "--json"], catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return json.loads(result.stdout)
-
-
-def unpack(path, folder):
-    folder.mkdir(0o700)
-    with tarfile.open(path) as tar:
-        for entry in tar:
-            (folder / entry.name).write_bytes(tar.extractfile(entry).read())
-
-
-def without_new_fields(current, recorded):
-    if isinstance(recorded, dict):
-        return {name: without_new_fields(current[name], recorded[name]) for name in recorded}
-    if isinstance(recorded, list):
-        return [without_new_fields(*pair) for pair in zip(current, recorded, strict=True)]
-    return current
 
 
 @fixtures("*.tar.xz", "*.backup")
