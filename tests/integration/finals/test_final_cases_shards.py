@@ -95,7 +95,8 @@ async def test_export_with_swapped_tied_winners_fails_verification(finals, tmp_p
 
     async def exit_code(*edited):
         file = tmp_path / "final.jsonl"
-        file.write_text("\n".join([header, *map(json.dumps, edited), trailer, ""]))
+        compact = (json.dumps(row, separators=(",", ":")) for row in edited)
+        file.write_text("\n".join([header, *compact, trailer, ""]))
         return (await Cli().call("final", "verify", file)).exit_code
 
     assert await exit_code(first, second) == 0
@@ -110,23 +111,21 @@ async def test_expiry_waits_for_a_revision_in_an_empty_shard(finals, empty):
     board, witness = f"kept-{empty}", f"witness-{empty}"
     for name in (board, witness):
         await finals.board(name)
-    async with finals.parted("b"):
+    expected = ranked(IN_SHARD[1 - empty])
+    async with finals.parted("b"):  # an override also covers the empty shard
         await finals.play("a", board, IN_SHARD[1 - empty])
         await finals.play("a", witness, SCORES)
-        await finals.play("b", board, IN_SHARD[empty])
         day = await finals.next_day()
-        assert rows(await override(finals, "a", board, day, "b")) == ranked(IN_SHARD[1 - empty])
-        await override(finals, "a", witness, day, "b")
+        assert rows(await override(finals, "a", board, day, "b")) == expected
+    await finals.final("b", board, day, version=1)
+    await finals.final("a", witness, day)
+    await settled(finals.ring)
+    async with finals.parted("b"):
         assert (await finals.certify("a", board, day, revise=True))[0] == 200
         await finals.next_day(4)
-
-        async def has_expired():
-            status, _ = await finals.ask("a", "GET", f"/v1/boards/{witness}/entries?window={day}")
-            return status == 404
-
-        await eventually(has_expired, poll_s=POLL_S)
+        await eventually(lambda: not finals.cells_in("a", witness, day), poll_s=POLL_S)
     for name in ("a", "b"):
-        assert rows(await finals.final(name, board, day, version=2)) == ranked(SCORES)
+        assert rows(await finals.final(name, board, day, version=2)) == expected
 
 
 async def test_conflict_stays_until_its_revision_exists(finals):
