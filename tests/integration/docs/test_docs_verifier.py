@@ -33,8 +33,8 @@ async def test_the_verifier_checks_a_sharded_export(session, tmp_path):
         export = await download()
 
     header, *rows, _ = map(json.loads, export.splitlines())
-    assert None in header["shards"]
-    assert any(row["rank"] != row["shard_rank"] for row in rows)
+    assert len(header["shards"]) == 1
+    assert [(row["shard"], row["shard_rank"]) for row in rows] == [(0, 1), (0, 2), (0, 3)]
     blocks = fences(page("docs/guides/final-standings.md"))
     (script,) = (block.body for block in blocks if block.info == "python")
     file = tmp_path / "final.jsonl"
@@ -42,6 +42,7 @@ async def test_the_verifier_checks_a_sharded_export(session, tmp_path):
         (export, b"True"),
         (b"\xef\xbb\xbf" + export.replace(b"\n", b"\r\n") + b"\r\n", b"True"),
         (export.replace(b'"score":3', b'"score":8'), b"False"),
+        (export.replace(b'"rank":1,', b'"rank":2,'), b"False"),
     ):
         file.write_bytes(content)
         command = [sys.executable, "-c", script, file]
