@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from cluster.cli import main
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.sharded_finals_rig import ranked, running_finals
+from tests.integration.fixtures.sharded_finals_rig import ranked, rows, running_finals
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -86,11 +86,7 @@ async def test_majority_certifies_every_overdue_day_and_the_absent_region_adopts
     finals.ring.heal()
     for board, day in windows:
         for name in EVERYONE:
-
-            async def late(name=name, board=board, day=day):
-                return (await finals.get(name, board, day, "late"))[1].get("late")
-
-            await eventually(late, equals=1, poll_s=0.1)
+            await finals.has_late(name, board, day, 1)
             await assert_certified(name, board, day)
     assert (await finals.certify("us", "second", days[0], revise=True))[0] == 200
     await finals.assert_whole("eu", "second", days[0], ranked(SECOND | LATE), version=1)
@@ -149,7 +145,7 @@ async def test_certify_all_overrides_each_pending_window_and_survives_a_failure(
     assert await outcomes("--without", "us") == (0, [])
 
 
-async def test_shard_that_is_empty_without_a_partitioned_agent_follows_the_others(finals):
+async def test_deadline_excludes_an_agent_that_only_shard_0_cannot_reach(finals):
     await finals.board("partial", window=DEADLINE)
     finals.ring.cut_off("us", shards=1)
     await finals.play("eu", "partial", SECOND)
@@ -175,3 +171,56 @@ async def test_cli_sets_shows_and_removes_the_option(finals):
         assert (
             "certify_after" in (await cli(finals, "board", "show", "edited")).output
         ) == is_shown
+
+
+async def test_region_is_excluded_when_the_only_machine_of_its_second_shard_is_dead():
+    async with running_finals(MAJORITY, 2) as finals:
+        ring, lost, late = finals.ring, ["us-1", "us-2"], {members(1, 4)[-1]: 99}
+        first = await ring.add("us-1", start=False)
+        ring.use_redis("us-2", first.redis_url)
+        await ring.add("us-2", start=False)
+        for shard, name in enumerate(lost):
+            ring.change(name, "agent", "region", "us")
+            ring.change(name, "agent", "run", str(shard))
+            ring.change(name, "ring", "machines", [ring[each].url for each in lost])
+        await asyncio.gather(*map(ring.start, lost))
+        await finals.set_clock(finals.now)
+        modes = {"deadline": DEADLINE, "override": {}}
+        for board, window in modes.items():
+            await finals.board(board, window=window)
+            await finals.play("us-1", board, BOTH)
+        await finals.holds({board: {finals.today: BOTH} for board in modes}, *MAJORITY)
+        ring.cut_off("us-2")
+        for board in modes:
+            await finals.play("us-2", board, late)
+        await finals.kill("us-2")
+        day, finals.days = finals.today, finals.days + 1
+        finals.now = at(days=finals.days)
+        await finals.set_clock(finals.now, *MAJORITY)
+        await finals.ask("us-1", "POST", "/v1/clock", {"now": finals.now})  # reaches only shard 0
+
+        await finals.waits_for("eu", "override", day, "us-2")
+        await finals.assert_absent("eu", "override", day)
+        assert (await finals.certify("us-1", "override", day, without=["us-2"]))[0] == 503
+        await finals.override("eu", "override", day, "us-2")
+        hashes = {}
+
+        async def assert_certified(name, board):
+            final = await finals.final(name, board, day)
+            certificate = final["certificate"]
+            assert (rows(final), final["conflict"]) == (ranked(BOTH), False)
+            assert (certificate["mode"], certificate["without"]) == (board, lost)
+            assert certificate["hash"] == hashes.setdefault(board, certificate["hash"])
+
+        for board in modes:
+            for name in (*MAJORITY, "us-1"):
+                await assert_certified(name, board)
+        ring.heal()
+        await finals.start("us-2")
+        for board in modes:
+            for name in ("eu", "us-2"):
+                await finals.has_late(name, board, day, 1)
+                await assert_certified(name, board)
+            assert (await finals.certify("us-2", board, day, revise=True))[0] == 200
+        for version, board in enumerate(modes, 1):
+            await finals.assert_whole("us-1", board, day, ranked(BOTH | late), version=version)

@@ -1,26 +1,93 @@
 """Final standings of a sharded ring are whole or absent."""
 
-import json
+import asyncio
+import re
 from datetime import datetime
+from functools import partial
 
 import pytest
 import pytest_asyncio
 
+from agent.retention.cutoff import ATTEMPTS_MAX, GRID_MAX_S
 from agent.store import manual_clock
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.sharded_finals_rig import ranked, running_finals
+from tests.integration.fixtures.sharded_finals_rig import ranked, rows, running_finals
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-SCORES = {name: 10 + number for number, name in enumerate(members(1, 4) + members(0, 4))}
-SECOND = {name: SCORES[name] for name in members(1, 4)}
+FIRST = {name: 20 + number for number, name in enumerate(members(0, 4))}
+SECOND = {name: 10 + number for number, name in enumerate(members(1, 4))}
+SCORES = FIRST | SECOND
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def finals():
     async with running_finals(("eu", "us"), 2) as running:
         yield running
+
+
+@pytest.fixture(autouse=True)
+def _healed(finals):
+    yield
+    finals.ring.heal()
+
+
+async def scans_of_first_shard(finals, name):
+    async with finals.session.get(f"{finals.ring[name].url}/metrics") as response:
+        return float(re.search(r"\ntallyring_finals_scans_total (\S+)", await response.text())[1])
+
+
+async def test_stream_of_moderation_does_not_starve_certification(finals):
+    """Slow links keep the regions' bans and erasures different, so only a cutoff ends the retries.
+
+    This test comes first, so that no other window is scanned.
+    """
+    scores = {f"stream-{number}": number for number in range(1, 1_001)}
+    untouched, erased, regions = [*scores], set(), ("eu", "us")
+    await finals.board("stream")
+    await finals.play("eu", "stream", scores)
+    proxies = [proxy for name in regions for proxy in finals.ring[name].proxies]
+
+    async def moderate(name):
+        cheater, leaver = untouched.pop(), untouched.pop()
+        erased.add(leaver)
+        await finals.send(name, "PUT", f"/v1/bans/{cheater}", {})
+        await finals.send(name, "DELETE", f"/v1/members/{leaver}")
+
+    async def is_starved():
+        await asyncio.gather(*map(moderate, regions))
+        return (
+            min([await scans_of_first_shard(finals, name) for name in regions]) > ATTEMPTS_MAX + 2
+        )
+
+    async def statuses():
+        await asyncio.gather(*map(moderate, regions))
+        return {(await finals.get(name, "stream", day))[0] for name in regions}
+
+    day, finals.days = finals.today, finals.days + 1
+    # A cutoff on the coarsest grid outlasts the test, however slow the machine is.
+    cutoff_s = -int(datetime.fromisoformat(at(days=finals.days)).timestamp()) % GRID_MAX_S
+    try:
+        for proxy in proxies:
+            proxy.delay(0.2)
+        await asyncio.gather(*map(moderate, regions))
+        await finals.set_clock(at(days=finals.days, seconds=cutoff_s - 1))
+        await eventually(is_starved, poll_s=0.2)
+        at_cutoff = ranked({name: scores[name] for name in untouched})
+        await finals.set_clock(at(days=finals.days, seconds=cutoff_s))
+        await eventually(statuses, equals={200}, poll_s=0.2)
+    finally:
+        for proxy in proxies:
+            proxy.delay(0)
+
+    async def served(name):
+        return rows(await finals.final(name, "stream", day, "limit=1000"))
+
+    expected = [(None if name in erased else name, score) for name, score in at_cutoff]
+    for name in regions:
+        await eventually(partial(served, name), equals=expected, poll_s=0.1)
+        assert not (await finals.final(name, "stream", day))["conflict"]
 
 
 async def test_partitioned_shard_is_unknown_even_after_reset_or_retirement(finals):
@@ -32,93 +99,81 @@ async def test_partitioned_shard_is_unknown_even_after_reset_or_retirement(final
         await finals.play("us", board, SCORES)
     day = await finals.next_day()
     for board in boards:
-        for name in ("eu", "us"):
-            await finals.final(name, board, day, "shard=1")
+        for name, other in (("eu", "us"), ("us", "eu")):
+            await finals.waits_for(name, board, day, other)
             await finals.assert_absent(name, board, day)
+            await finals.assert_absent(name, board, day, "shard=1")
     await finals.send("eu", "POST", "/v1/boards/reset/reset")
     await finals.send("eu", "DELETE", "/v1/boards/retired")
-    await finals.assert_absent("eu", "reset", day, "generation=0")
-    assert (await finals.get("eu", "retired", day))[1]["code"] == "not_certified"
     finals.ring.heal()
     hashes = {
         await finals.assert_whole(name, "healed", day, ranked(SCORES)) for name in ("eu", "us")
     }
     assert len(hashes) == 1
-    await finals.assert_absent("eu", "reset", day, "generation=0")
-    assert (await finals.get("eu", "retired", day))[1]["code"] == "not_certified"
+    for board, code in (("reset", "unknown_window"), ("retired", "unknown_board")):
+        assert (await finals.get("eu", board, day, query="generation=0"))[1]["code"] == code
 
 
-async def test_empty_shard_is_final_after_expiry_and_a_reset_to_another_order(finals):
-    await finals.board("idle", "best")
-    await finals.play("us", "idle", SECOND, "score")
+async def test_list_with_an_empty_shard_outlives_expiry_reset_and_retirement(finals):
+    played, hashes = {"first": FIRST, "second": SECOND}, {}
+    for board, scores in played.items():
+        await finals.board(board, "best")
+        await finals.play("us", board, scores, "score")
     day = await finals.next_day()
-    digest = await finals.assert_whole("eu", "idle", day, ranked(SECOND))
+
+    async def assert_unchanged(board):
+        digest = await finals.assert_whole("eu", board, day, ranked(played[board]), "generation=0")
+        assert hashes.setdefault(board, digest) == digest
+
+    for board in played:
+        await assert_unchanged(board)
     await finals.next_day(4)
-    await eventually(lambda: not finals.cells_in("eu", "idle", day), poll_s=0.1)
-    assert await finals.assert_whole("eu", "idle", day, ranked(SECOND)) == digest
-    definition = {"rule": "best", "order": "low", "ties": "member", "windows": [{"name": "day"}]}
-    await finals.send("eu", "POST", "/v1/boards/idle/reset", definition)
-    assert await finals.assert_whole("eu", "idle", day, ranked(SECOND), "generation=0") == digest
+    low = {"rule": "best", "order": "low", "ties": "member", "windows": [{"name": "day"}]}
+    for board, scores in played.items():
+        await eventually(lambda board=board: not finals.cells_in("eu", board, day), poll_s=0.1)
+        await assert_unchanged(board)
+        await finals.send("eu", "POST", f"/v1/boards/{board}/reset", low)
+        await assert_unchanged(board)
+        await finals.send("eu", "DELETE", f"/v1/boards/{board}")
+        assert (await finals.final("eu", board, day, "generation=0"))["total"] == len(scores)
 
 
 async def test_override_of_an_empty_shard_keeps_its_hash_until_revised(finals):
     await finals.board("late")
     finals.cut_first_shard()
     await finals.play("eu", "late", SECOND)
-    await finals.play("us", "late", {name: SCORES[name] for name in members(0, 4)})
+    await finals.play("us", "late", FIRST)
     day = await finals.next_day()
-    await finals.final("eu", "late", day, "shard=1")
-    await finals.assert_absent("eu", "late", day)
-
-    async def overridden():
-        return (await finals.certify("eu", "late", day, without=["us"]))[0] == 200
-
-    await eventually(overridden, poll_s=0.1)
+    await finals.override("eu", "late", day, "us")
     digest = await finals.assert_whole("eu", "late", day, ranked(SECOND), version=1)
-    url = f"{finals.ring['eu'].url}/v1/boards/late/windows/{day}/final?format=jsonl"
-    async with finals.session.get(url) as response:
-        header = json.loads((await response.read()).splitlines()[0])
-    assert header["shards"][0] is None  # as released verifiers expect
     finals.ring.heal()
-
-    async def late():
-        return (await finals.get("us", "late", day, "late"))[1].get("late")
-
-    await eventually(late, equals=4, poll_s=0.1)
+    await finals.has_late("us", "late", day, len(FIRST))
     assert await finals.assert_whole("us", "late", day, ranked(SECOND)) == digest
     assert (await finals.certify("eu", "late", day, revise=True))[0] == 200
     await finals.assert_whole("eu", "late", day, ranked(SCORES), version=2)
 
 
-async def test_override_is_rejected_until_every_shard_has_closed_the_window(finals):
+async def test_override_waits_until_every_shard_has_closed_the_window(finals):
     await finals.board("uneven")
-    await finals.play("eu", "uneven", SCORES)
+    await finals.play("eu", "uneven", FIRST)
     day = finals.today
     await finals.kill("us")
     await finals.ring.stop("eu")
     tomorrow = datetime.fromisoformat(at(days=finals.days + 1))
-    clock = finals.ring["eu"].databases[1].with_name(manual_clock.FILE)
+    clock = finals.ring["eu"].databases[0].with_name(manual_clock.FILE)
     clock.write_text(str(round(tomorrow.timestamp() * 1000)))
     await finals.ring.start("eu")
-
-    async def closed_in_one_shard():
-        _, problem = await finals.get("eu", "uneven", day, query="shard=1")
-        return "closed on this agent; waiting for us" in problem["detail"]
-
-    await eventually(closed_in_one_shard, poll_s=0.1)
-    status, problem = await finals.certify("eu", "uneven", day, without=["us"])
-    assert (status, problem.get("code")) == (409, "final_conflict")
+    await finals.override("eu", "uneven", day, "us")
+    await finals.waits_for("eu", "uneven", day, "eu")
+    await finals.assert_absent("eu", "uneven", day)
+    for member, score in SECOND.items():
+        await finals.write("eu", "uneven", member=member, add=score, at=finals.now)
     await finals.next_day()
-
-    async def overridden():
-        return (await finals.certify("eu", "uneven", day, without=["us"]))[0] == 200
-
-    await eventually(overridden, poll_s=0.1)
     await finals.assert_whole("eu", "uneven", day, ranked(SCORES), version=1)
     await finals.start("us")
 
 
-async def test_revision_is_served_only_when_all_shards_have_certified_it(finals):
+async def test_pending_revision_leaves_the_certified_version_in_place(finals):
     await finals.board("revised")
     await finals.play("eu", "revised", SCORES)
     day = await finals.next_day()
@@ -126,8 +181,8 @@ async def test_revision_is_served_only_when_all_shards_have_certified_it(finals)
     assert await finals.assert_whole("us", "revised", day, ranked(SCORES)) == digest
     finals.cut_first_shard()
     assert (await finals.certify("eu", "revised", day, revise=True))[0] == 200
-    for name in ("eu", "us"):  # shard 0 of us has not heard of the revision
-        await finals.final(name, "revised", day, "shard=1", version=1)
+    assert (await finals.final("eu", "revised", day))["pending"]["version"] == 1
+    for name in ("eu", "us"):
         assert (await finals.final(name, "revised", day))["certificate"]["version"] == 0
         assert (await finals.get(name, "revised", day, query="version=1"))[0] == 404
     finals.ring.heal()
@@ -148,7 +203,7 @@ async def test_shard_that_expired_uncertified_is_not_empty(finals):
     finals.cut_first_shard()
     await finals.play("us", "toggled", SCORES)
     day = await finals.next_day()
-    await finals.final("eu", "toggled", day, "shard=1")
+    await finals.waits_for("eu", "toggled", day, "us")
     windows = [{"name": "day", "keep": "2d", "certify": False}, {"name": "all"}]
     for name in ("eu", "us"):
         body = {"rule": "sum", "ties": "member", "windows": windows}
@@ -159,6 +214,13 @@ async def test_shard_that_expired_uncertified_is_not_empty(finals):
     await finals.assert_absent("us", "toggled", day)
 
 
+async def waits_for_seed(finals, board, day, seed):
+    async def is_awaited():
+        return seed.advertise in (await finals.get("eu", board, day))[1].get("detail", "")
+
+    await eventually(is_awaited, poll_s=0.1)
+
+
 async def test_seed_that_never_responded_delays_the_final(finals):
     absent = await finals.ring.add("ap", start=False)
     await finals.ring.stop("eu")
@@ -167,11 +229,7 @@ async def test_seed_that_never_responded_delays_the_final(finals):
     await finals.board("seeded")
     await finals.play("eu", "seeded", SCORES)
     day = await finals.next_day()
-
-    async def waits_for_seed():
-        return absent.advertise in (await finals.get("eu", "seeded", day))[1].get("detail", "")
-
-    await eventually(waits_for_seed, poll_s=0.1)
+    await waits_for_seed(finals, "seeded", day, absent)
     await finals.assert_absent("eu", "seeded", day)
     await finals.start("ap")
     await finals.assert_whole("eu", "seeded", day, ranked(SCORES))
@@ -185,19 +243,12 @@ async def test_seed_that_runs_only_another_shard_does_not_delay_the_final(finals
     ring.change("us-2", "agent", "run", "1")
     ring.change("us-2", "ring", "machines", [ring["us"].url, partial.url])
     await finals.board("partial")
-    await ring.start("us-2")
+    await finals.start("us-2")
     await ring.stop("eu")
     ring.change("eu", "ring", "seeds", [ring["us"].advertise, partial.advertise])
     await finals.start("eu")
     await finals.play("eu", "partial", SCORES)
-    day, finals.days = finals.today, finals.days + 1
-    await finals.set_clock(
-        at(days=finals.days), *(name for name in finals.running if name != "us-2")
-    )
-    async with finals.session.post(
-        f"{partial.urls[-1]}/v1/clock", json={"now": at(days=finals.days)}
-    ) as response:
-        assert response.status == 200
+    day = await finals.next_day()
     await finals.assert_whole("eu", "partial", day, ranked(SCORES))
 
 
@@ -227,19 +278,14 @@ async def test_shard_that_has_not_met_a_region_waits_for_it():
         local = {members(0, 5)[-1]: 99}
         await finals.play("eu", "played-here", local)
 
-        async def is_awaited():
-            _, problem = await finals.get("eu", "played-here", day, query="shard=0")
-            return us.advertise in problem.get("detail", "")
-
         async def has_second_shard():
             status, page = await finals.ask("eu", "GET", "/v1/boards/played-here/entries")
             return status == 200 and page["total"] == 5
 
         await eventually(has_second_shard, poll_s=0.1)
         day = await finals.next_day()
-        await eventually(is_awaited, poll_s=0.1)
+        await waits_for_seed(finals, "played-here", day, us)
         for board in boards:
-            await finals.final("eu", board, day, "shard=1")
             await finals.assert_absent("eu", board, day)
         finals.ring.heal()
         await finals.assert_whole("eu", "empty-here", day, ranked(SCORES))
@@ -261,23 +307,24 @@ async def test_shard_that_was_empty_before_a_region_joined_is_unknown_again():
         await finals.play("us", "cup", SCORES)
         await finals.play("eu", "alone", SECOND)
         await finals.send("us", "PUT", "/v1/boards/alone", definition)
-        await finals.play("us", "alone", {name: SCORES[name] for name in members(0, 4)})
+        await finals.play("us", "alone", FIRST)
         day = await finals.next_day()
         assert not (await finals.final("eu", "alone", day))["conflict"]
         for agent in (finals.ring["eu"], us):
             agent.proxies[1].heal()
-        await finals.final("eu", "cup", day, "shard=1")
+        await eventually(lambda: finals.cells_in("eu", "cup", day), poll_s=0.1)
+        await waits_for_seed(finals, "cup", day, us)
         await finals.assert_absent("eu", "cup", day)
         finals.ring.heal()
         await finals.assert_whole("eu", "cup", day, ranked(SCORES))
-        await finals.final("eu", "alone", day, "shard=0")
-        assert (await finals.final("eu", "alone", day))["conflict"]
 
         async def has_alarm():
             ring = await finals.send("eu", "GET", "/v1/ring")
             return any("finals_conflict" in alarm for alarm in ring["alarms"])
 
         await eventually(has_alarm, poll_s=0.1)
+        assert (await finals.final("eu", "alone", day))["conflict"]
         assert (await finals.certify("eu", "alone", day, revise=True))[0] == 200
-        assert not (await finals.final("eu", "alone", day, version=1))["conflict"]
+        await finals.assert_whole("eu", "alone", day, ranked(SCORES), version=1)
+        assert not (await finals.final("eu", "alone", day))["conflict"]
         await eventually(has_alarm, equals=False, poll_s=0.1)

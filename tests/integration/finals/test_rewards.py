@@ -30,7 +30,6 @@ ROW_FIELDS = ("rank", "member", "score", "band", "groups", "rank_uncertain")
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 2])
 async def finals(request):
     async with running_finals(("eu", "us"), request.param) as running:
-        running.shards = request.param
         yield running
 
 
@@ -146,7 +145,7 @@ async def test_every_route_matches_the_oracle(finals, ties, order, size):
     assert await exported(finals, "eu", board, day) == whole
     resumed = await exported(finals, "eu", board, day, f"offset={size // 2}")
     assert resumed.splitlines() == whole.splitlines()[1 + size // 2 :]
-    assert await verified_rows(finals, "eu", board, day, "shard=0")
+    assert await verified_rows(finals, "eu", board, day, "shard=0") == expected
     for group in ("country:DE", "country:a:b", "team:t1"):
         name = group.partition(":")[0]
         places = [(row, row["groups"][name]) for row in expected if name in row["groups"]]
@@ -212,11 +211,7 @@ async def test_revision_adds_late_groups_and_the_feed_lists_both_versions(finals
         day = await finals.next_day()
         assert (await lookup(finals, "eu", "late", day, ann))[1]["code"] == "not_certified"
         assert (await feed(finals, "eu", "late", start))[0] == []
-
-        async def overridden():
-            return (await finals.certify("eu", "late", day, without=["us"]))[0] == 200
-
-        await eventually(overridden, poll_s=0.1)
+        await finals.override("eu", "late", day, "us")
         await assert_certified(finals, "eu", "late", day, oracle(REWARDS, entries))
         (first,), cursor = await feed(finals, "eu", "late", start)
     await assert_certified(finals, "us", "late", day, oracle(REWARDS, entries))
@@ -238,30 +233,24 @@ async def test_revision_adds_late_groups_and_the_feed_lists_both_versions(finals
     assert (await lookup(finals, "eu", "late", day, ann, "version=1"))[1]["rank"] == 1
 
 
-async def test_bands_that_change_between_shards_are_a_conflict_until_revised(finals):
+async def test_bands_that_change_while_a_window_is_pending_apply_to_every_shard(finals):
     names = members(0, 2) + members(1, 2)
     entries = [{"member": name, "add": n, "groups": {"team": "a"}} for n, name in enumerate(names)]
     changed = {"bands": [{"name": "new", "top_percent": 50.5}], "groups": REWARDS["groups"]}
-    is_sharded = finals.shards > 1
     await finals.board("changed", **REWARDS)
     finals.cut_first_shard()
     await play(finals, "eu", "changed", entries)
     day = await finals.next_day()
-    for region in ("eu", "us") if is_sharded else ():
-        await finals.final(region, "changed", day, "shard=1")
+    await finals.waits_for("eu", "changed", day, "us")
     await finals.send("eu", "PATCH", "/v1/boards/changed", changed)
     finals.ring.heal()
     for region in ("eu", "us"):
         await assert_certified(finals, region, "changed", day, oracle(changed, entries))
-        assert (await finals.final(region, "changed", day))["conflict"] == is_sharded
-        assert (await lookup(finals, region, "changed", day, names[0]))[1]["conflict"] == is_sharded
-        assert (await feed(finals, region, "changed"))[0][0]["conflict"] == is_sharded
+        assert not (await finals.final(region, "changed", day))["conflict"]
     blocks = fences(page("docs/guides/final-standings.md"))
     (script,) = (block.body for block in blocks if block.info == "python")
     command = [sys.executable, "-c", script, finals.ring.folder / "rewards.jsonl"]
     assert (await asyncio.to_thread(subprocess.check_output, command)).strip() == b"True"
-    assert (await finals.certify("eu", "changed", day, revise=True))[0] == 200
-    assert not (await finals.final("eu", "changed", day, version=1))["conflict"]
 
 
 async def test_divisions_are_certified(finals):
@@ -281,7 +270,7 @@ async def test_divisions_are_certified(finals):
     assert {row["member"] for row in division} == {n for n in seats if seats[n] == seats["seat-1"]}
 
 
-async def test_shard_without_a_certificate_is_unknown_and_is_not_skipped(finals):
+async def test_lookups_and_the_feed_wait_for_a_partitioned_shard(finals):
     (near,), (far,) = members(0, 1), members(1, 1)
     await finals.board("unknown")
     await finals.board("one-sided")
@@ -291,8 +280,8 @@ async def test_shard_without_a_certificate_is_unknown_and_is_not_skipped(finals)
     day = await finals.next_day()
     cursors = {}
     for board in ("unknown", "one-sided"):
-        if finals.shards > 1:
-            await finals.final("eu", board, day, "shard=1")
+        if finals.ring["eu"].shards > 1:  # otherwise eu does not know of any entry
+            await finals.waits_for("eu", board, day, "us")
         assert (await lookup(finals, "eu", board, day, far))[1]["code"] == "not_certified"
         listed, cursors[board] = await feed(finals, "eu", board)
         assert listed == []

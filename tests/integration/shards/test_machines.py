@@ -333,8 +333,9 @@ async def test_commands_name_the_agent_that_serves_a_part_of_the_shards(
         certify = ("certify", "cup", "day:2026-11-20", "--reason", "down")
         assert "not a known agent" in await cli.fails(*certify, "--without", "eu-3")
         assert "eu-2" in await cli.says(*certify, "--without", "eu-2", "--dry-run")
-        await cli.says(*certify, "--without", "eu-2")
-        assert "waiting for eu-1" in await cli.fails(*certify, "--without", "eu-2")
+        started = await cli.answers(*certify, "--without", "eu-2")
+        assert started["without"] == ["eu-1", "eu-2"], "eu-1 cannot add up its region alone"
+        await said("final", "cup", "day:2026-11-20", part="certified, version 1")
 
         ring.kill("eu-1")
         await waits_for_eu(22)

@@ -5,9 +5,9 @@ import json
 from agent.boards.final_rows import CHUNK_ROWS
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import ask
-from tests.integration.shards.test_shards import NEXT_DAY, NOON
 from tests.waiting import eventually
 
+NOON, NEXT_DAY = "2026-11-30T12:00:00Z", "2026-12-01T13:00:00Z"
 FINAL = "boards/cup/windows/day:2026-11-30/final"
 ROWS = 3 * CHUNK_ROWS
 
@@ -41,7 +41,8 @@ async def test_both_shards_respond_alike(session):
         export = f"{FINAL}?format=jsonl"
         merged = (await from_both("GET", export))[-1].splitlines()
         assert [json.loads(line)["score"] for line in merged[1:-1]] == [*range(ROWS, 0, -1)]
-        for path in (export, f"{export}&shard=1"):
+        assert len((await from_both("GET", f"{export}&shard=1"))[-1].splitlines()) == 2
+        for path in (export, f"{export}&shard=0"):
             _, _, tag, body = await from_both("GET", path)
             lines = body.splitlines()
             for offset in (7, CHUNK_ROWS + 7, len(lines) - 2):
@@ -53,7 +54,7 @@ async def test_both_shards_respond_alike(session):
             assert (await from_both("GET", path, headers={"If-Match": '"x"'}))[0] == 412
 
         packed = await from_both(
-            "GET", f"{FINAL}?shard=1", headers={"Accept": "application/msgpack"}
+            "GET", f"{FINAL}?shard=0", headers={"Accept": "application/msgpack"}
         )
         assert packed[:2] == (200, "application/msgpack")
         for status, options in (

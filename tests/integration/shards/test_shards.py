@@ -31,7 +31,6 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SHARDS = 4
-NOON, NEXT_DAY = "2026-11-30T12:00:00Z", "2026-12-01T13:00:00Z"
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -378,42 +377,6 @@ async def test_a_backup_has_all_shards(tmp_path: Path, session: aiohttp.ClientSe
             return status == 200 and page["entries"] == before["entries"]
 
         await eventually(restored)
-
-
-async def test_finals_stay_when_not_every_shard_had_members(
-    session: aiohttp.ClientSession,
-) -> None:
-    """Neither a reset nor the end of the board takes them away."""
-    settings = SETTINGS | {
-        "agent": {"clock": "manual"},
-        "keeping": {"interval_s": 0.2, "clock_settle_s": 0.001},
-        "ring": {**SETTINGS["ring"], "shards": 2},
-    }
-    async with LocalRing(["eu"], settings=settings) as ring:
-        url = f"{ring['eu'].url}/v1/boards/cup"
-        assert (await ask(session, "POST", f"{ring['eu'].url}/v1/clock", {"now": NOON}))[0] == 200
-        definition = {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
-        assert (await ask(session, "PUT", url, definition))[0] == 200
-        entries = [{"member": name, "add": 1} for name in members(0, 2, SHARDS)]
-        assert (await ask(session, "POST", f"{url}/entries", {"entries": entries}))[0] == 200
-        await ask(session, "POST", f"{ring['eu'].url}/v1/clock", {"now": NEXT_DAY})
-        day = f"{url}/windows/day:2026-11-30"
-
-        async def certified() -> bool:
-            return (await ask(session, "GET", f"{day}/final"))[0] == 200
-
-        async def shown() -> tuple[Any, Any, bytes]:
-            _, final = await ask(session, "GET", f"{day}/final?generation=0")
-            _, late = await ask(session, "GET", f"{day}/late?generation=0")
-            async with session.get(f"{day}/final?generation=0&format=jsonl") as response:
-                return final.get("entries"), late.get("hash"), await response.read()
-
-        await eventually(certified)
-        before = await shown()
-        assert [each["member"] for each in before[0]] == members(0, 2, SHARDS)[::-1]
-        for method, path in (("POST", "/reset"), ("DELETE", "")):
-            assert (await ask(session, method, url + path))[0] == 200
-            assert await shown() == before, method
 
 
 async def test_a_token_for_some_boards_is_for_these_in_every_shard(

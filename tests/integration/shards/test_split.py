@@ -23,16 +23,12 @@ from agent.store.sqlite import SqliteStore
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.local_ring_rig import SETTINGS, all_met, members, refused_start
-from tests.integration.fixtures.regions_rig import Regions, at
-from tests.integration.fixtures.sharded_finals_rig import Finals
+from tests.integration.fixtures.local_ring_rig import SETTINGS, all_met, refused_start
+from tests.integration.fixtures.regions_rig import Regions
 from tests.waiting import eventually
 
 DAYS = [{"name": "all"}, {"name": "day"}]
 MEMBERS = [f"m{number}" for number in range(40)]
-
-
-BY_HAND = {**SETTINGS, "agent": {"clock": "manual"}, "keeping": {"interval_s": 0.2}}
 
 
 async def audited(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
@@ -190,81 +186,6 @@ async def test_no_scores_are_hidden_by_another_number_of_shards(
         await ring.stop("eu")
         set_shards(1)
         assert "cannot be reduced" in await refused_start(ring, "eu")
-
-
-async def test_a_final_stays_what_it_was() -> None:
-    ports = {name: free_port(count=2) for name in ("eu", "us")}
-    async with (
-        aiohttp.ClientSession() as session,
-        LocalRing(("eu", "us"), settings=BY_HAND, ports=ports) as ring,
-    ):
-
-        async def ask(name: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
-            url = f"{ring[name].url}/v1/{path}"
-            async with session.request(method, url, json=body) as response:
-                return response.status, await response.json()
-
-        for name in ring.agents:
-            await ask(name, "POST", "clock", {"now": at()})
-        definition = {"rule": "best", "ties": "first", "windows": DAYS}
-        await ask("eu", "PUT", "boards/cup", definition)
-        await all_met(session, ring)
-        scores = [7, 9, 7, 3, 9, 1, 7, 2]
-        entries = [
-            {"member": f"m{number}", "score": score, "at": at(minutes=number - 60)}
-            for number, score in enumerate(scores)
-        ]
-        status, said = await ask("eu", "POST", "boards/cup/entries", {"entries": entries})
-        assert status == 200, said
-        for name in ring.agents:
-            await ask(name, "POST", "clock", {"now": at(days=1)})
-        where = f"boards/cup/windows/day:{at()[:10]}/final"
-
-        async def certified(name: str) -> dict[str, Any] | None:
-            status, final = await ask(name, "GET", where)
-            everybody = status == 200 and len(final["certificate"]["certified_at"]) == 2
-            return final if everybody else None
-
-        for name in ring.agents:
-            await eventually(partial(certified, name))
-        before = await certified("eu")
-        assert before is not None
-        assert [row["member"] for row in before["entries"][:3]] == ["m1", "m4", "m0"]
-        for name in ring.agents:
-            await split(ring, name, 2)
-        hashes = set()
-        for name in ring.agents:
-            await eventually(partial(certified, name))
-            after = await certified(name)
-            assert after is not None
-            assert after["entries"] == before["entries"]
-            hashes.add(after["certificate"]["hash"])
-        assert len(hashes) == 1, "regions have split it in the same way"
-        assert hashes != {before["certificate"]["hash"]}
-        assert (await ask("eu", "DELETE", "boards/cup"))[0] == 200
-        after = await certified("eu")
-        assert after is not None
-        assert after["entries"] == before["entries"], "its order does not go with the board"
-
-
-async def test_split_does_not_certify_a_late_member_of_a_shard_without_final_rows():
-    (winner,), (banned,) = members(1, 1), members(0, 1)
-    async with (
-        aiohttp.ClientSession() as session,
-        LocalRing(("eu",), settings=BY_HAND, ports={"eu": free_port(count=2)}) as ring,
-    ):
-        finals = Finals(ring, session)
-        await finals.set_clock(finals.now)
-        await finals.board("cup")
-        await finals.play("eu", "cup", {winner: 1, banned: 99})
-        await finals.send("eu", "PUT", f"/v1/bans/{banned}", {})
-        day = await finals.next_day()
-        await finals.assert_whole("eu", "cup", day, [(winner, 1)])
-        await finals.send("eu", "DELETE", f"/v1/bans/{banned}")
-        await split(ring, "eu", 2)
-        await finals.assert_whole("eu", "cup", day, [(winner, 1)], version=0)
-        assert (await finals.certify("eu", "cup", day, revise=True))[0] == 200
-        await finals.assert_whole("eu", "cup", day, [(banned, 99), (winner, 1)], version=1)
 
 
 @pytest.mark.parametrize("damaged", [1, 2])
