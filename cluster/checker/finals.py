@@ -142,4 +142,6 @@ async def _hash_of_export(session: aiohttp.ClientSession, base: str) -> str:
             digest = sha256(bytes.fromhex(row["salt"]) + row["member"].encode()).digest()
         packed = msgpack.packb([row["rank"], row["score"], row["reached_ms"], digest])
         whole.update(sha256(packed).digest())
+    if "shards" in lines[0]:  # a sharded ring exports one logical shard
+        whole = sha256(b"tallyring final of shards 1" + whole.digest())
     return whole.hexdigest()

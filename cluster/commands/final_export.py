@@ -117,7 +117,7 @@ def _lines(path: Path) -> Generator[bytes, None, None]:
 
 
 class Hashes:
-    """The hashes of the rows of an export: one, or on a ring with shards one for each of them."""
+    """The hash of an export's rows, or one per shard if an older version certified them so."""
 
     def __init__(self, header: HeaderLine) -> None:
         self._header = header

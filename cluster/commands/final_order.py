@@ -1,4 +1,6 @@
-"""Checks the merged order of a sharded export, whose hashes cover only the order within shards.
+"""Checks the merged order of standings that version 0.3 or earlier certified shard by shard.
+
+Their hashes cover only the order within each shard.
 
 The header names neither the board's direction nor its tie rule, so each row eliminates the
 orderings that it contradicts. The header also lacks the resolution of tie-break times: equal scores
