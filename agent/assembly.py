@@ -19,6 +19,7 @@ import structlog
 from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.certifier import Certifier
+from agent.finals.handover import Handover
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
@@ -149,7 +150,7 @@ def assemble(
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
         peers=peers,
-        leaving=Leaving(peers),
+        leaving=Leaving(peers, Handover(peers, finals).lacking),
         cell_scrubber=cell_scrubber,
         auditor=auditor,
         collector=collector,

@@ -284,17 +284,24 @@ class Final:
             return True
         if other.version == newest.version:
             return False
-        later = [each for each in self.overrides.values() if each.version > other.version]
-        later = [each for each in later if each.version <= newest.version]
-        prefix = other.hash[:KNOWN_BYTES].hex()
-        if not later or any(each.known is None or prefix in each.known for each in later):
+        later = {
+            key: each
+            for key, each in self.overrides.items()
+            if other.version < each.version <= newest.version
+        }
+        if not later or any(each.known is None for each in later.values()):
+            return True  # not replicated yet, or written by an older version
+        # A concurrent override by an excluded agent is not the one that was certified.
+        own = (each.without for each in later.values() if each.version == newest.version)
+        excluded, prefix = set[str]().union(*own), other.hash[:KNOWN_BYTES].hex()
+        if any(prefix in str(each.known) and by not in excluded for (_, by), each in later.items()):
             return True
         signers = {
             name for (_, name), (_, its) in self.certificates.items() if its[:2] == other[:2]
         }
         if isinstance(newest.agents, tuple):
             return not signers.isdisjoint(newest.agents)
-        return not signers <= {*max(later).without}
+        return not signers <= excluded
 
     @property
     def lists(self) -> list[Certificate]:

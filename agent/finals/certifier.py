@@ -79,6 +79,7 @@ STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
 STEPS = {MakeKey: "make_key", SumStandings: "sum", CopyStandings: "copy"}
 FIND_REST_TIMES = 10  # the pause after a look at all windows, as a multiple of its time
+COPY_REST_MAX_S = 60.0  # after a failed copy; otherwise as long as it took
 REST_MAX_S = 5.0  # after a survey, which may only have waited for a shard
 
 
@@ -487,16 +488,11 @@ class Certifier:
                     self._pending.pop(space, None)
                     self._cutoff.finished(space)
                 return False
-            case Say(step=Step.ADOPT) if self._awaits_earlier(space, final):
+            case CopyStandings() if time.monotonic() < window.copy_after_s:
                 return False
             case SumStandings() | CopyStandings() | Say():
                 self._cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
-
-    def _awaits_earlier(self, space: bytes, final: Final) -> bool:
-        """Whether an earlier version is being fetched. Adopting lets its last holder leave."""
-        missing = (each for each in final.lists if each.hash not in self.lists.of(space))
-        return not all(self.supply.has_failed(_held(space, each)) for each in missing)
 
     def _note_certificates(
         self, space: bytes, final: Final, held: Collection[bytes], state: State
@@ -530,6 +526,8 @@ class Certifier:
                 "no reachable agent has the rows of a certified window; start an agent that has"
                 " them, restore a backup or run 'tallyring certify --revise'"
             )
+        elif isinstance(action, CopyStandings):
+            text = window.copy_error
         elif isinstance(action, Wait) and is_undecided(space, final, state):
             outdated = outdated_agents(state, others or ())
             lack, agents = waits(space, final, state, others)
@@ -568,12 +566,27 @@ class Certifier:
                     await self._queue.submit(MakeHashKey(secrets.token_bytes(KEY_BYTES)))
                 case SumStandings():
                     await self.own.sum(space, window, state)
-                case CopyStandings(digest=digest, final=final):
-                    await self._keep_only(space, final.hashes)  # copies of former digests
-                    copied = await self._maker.make(action)
-                    window.copied = {} if copied is None else {digest: copied}
-                    return copied is not None
+                case CopyStandings():
+                    return await self._copy(action, window)
         return True
+
+    async def _copy(self, copy: CopyStandings, window: PendingWindow) -> bool:
+        """Make a list. A failure, such as a lack of disk space, must not delay other windows."""
+        began_s, window.copied = time.monotonic(), {}
+        try:
+            await self._keep_only(copy.window.space, copy.final.hashes)  # those of former digests
+            copied = await self._maker.make(copy)
+        except TallyringError as error:
+            if words_of(error) != window.copy_error:
+                fields = window_fields(copy.window.space)
+                logger.warning("final_not_copied", **fields, error=words_of(error))
+            now_s, window.copy_error = time.monotonic(), words_of(error)
+            window.copy_after_s = now_s + max(
+                self._interval_s, min(COPY_REST_MAX_S, now_s - began_s)
+            )
+            return False
+        window.copy_error, window.copied = "", {} if copied is None else {copy.digest: copied}
+        return copied is not None
 
     async def _say(self, action: Say, window: PendingWindow) -> bool:
         stored = bool((await self._queue.submit(action.mark)).changed)

@@ -53,10 +53,6 @@ class FinalChanges:
         self.revision = epoch, counter + 1
         self._changed[space] = counter + 1
 
-    def has_changed(self, space: bytes, since: Revision) -> bool:
-        """Whether a window may have changed after a revision."""
-        return since[0] != self.revision[0] or self._changed.get(space, 0) > since[1]
-
     def since(self, revision: Revision | None) -> list[bytes] | None:
         """The windows that changed after a revision; None if any may have."""
         if revision is None or revision[0] != self.revision[0]:

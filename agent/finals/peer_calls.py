@@ -51,24 +51,32 @@ class FinalCalls:
             and peers.state.times.get(agent.name, 0) < stale_ms
         ]
 
+    def has_heard_all(self) -> bool:
+        """Whether every peer responds, so that a chunk that none provides is lost."""
+        links = (self._peers.link_of(agent.name) for agent in self._peers.others())
+        return all(link is not None and link.log and link.state == "ok" for link in links)
+
     async def fetch(self, space: bytes, hash_: bytes, number: int) -> bytes | None:
         """Fetch a chunk of a final from any peer, unchecked; None where none has it now."""
         names = [agent.name for agent in self._peers.others()]
         unreachable = self.unreachable()
         for name in sorted(names, key=lambda name: (name in unreachable, name != self._last)):
-            link = self._peers.link_of(name)
-            if link is None or not link.log:
-                continue
-            try:
-                body = [space, hash_, number]
-                (chunk,) = await call_peer(self._peers, self._client, link, Kind.FINAL, body, 1)
-                if chunk is not None:
-                    chunk = octets(chunk, "chunk", CHUNK_BYTES_MAX)
-                    self._last = name
-                    return chunk
-            except ExchangeRefused:  # the exchanges with it tell what is wrong with it
-                continue
+            if (chunk := await self.fetch_from(name, space, hash_, number)) is not None:
+                self._last = name
+                return chunk
         return None
+
+    async def fetch_from(self, name: str, space: bytes, hash_: bytes, number: int) -> bytes | None:
+        """Fetch a chunk from one peer; None if it lacks it or does not respond."""
+        link = self._peers.link_of(name)
+        if link is None or not link.log:
+            return None
+        try:
+            body = [space, hash_, number]
+            (chunk,) = await call_peer(self._peers, self._client, link, Kind.FINAL, body, 1)
+            return None if chunk is None else octets(chunk, "chunk", CHUNK_BYTES_MAX)
+        except ExchangeRefused:  # its exchanges report the cause
+            return None
 
     async def answer(self, call: Call) -> bytes:
         """Answer a call with a chunk.

@@ -95,6 +95,7 @@ class PendingWindow:
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
     fetching: whether the rows of its certificate are not here yet.
+    copy_error, copy_after_s: why its last copy failed, and when to try again; by a steady clock.
     others: what the other shards said last; None if one did not respond.
     """
 
@@ -105,6 +106,8 @@ class PendingWindow:
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
     fetching: bool = False
+    copy_error: str = ""
+    copy_after_s: float = 0.0
     others: Sequence[Part] | None = ()
 
     def begin_sum(self, state: State, placed: BoardWindow | None = None) -> DigestSum:

@@ -7,9 +7,8 @@ cell and only moves on, so a restart goes on where it was.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import chain
 
 import structlog
 
@@ -22,7 +21,6 @@ from agent.replica.membership import Ring
 from agent.replica.ring_changes import ChangeAgent
 from agent.replica.state import State
 from agent.store.committer import Commit
-from agent.store.finals import finals_lacking
 
 logger = structlog.get_logger()
 
@@ -35,16 +33,17 @@ class Leaving:
 
     Args:
         peers: what this agent knows of its peers.
+        lists_lacking: returns, by peer, how many lists of final standings it has yet to fetch.
     """
 
-    def __init__(self, peers: Peers) -> None:
-        self._peers = peers
+    def __init__(
+        self, peers: Peers, lists_lacking: Callable[[], Awaitable[dict[str, int]]]
+    ) -> None:
+        self._peers, self._lists_lacking = peers, lists_lacking
         self._begun = asyncio.Event()
         self._ring: Ring | None = None
         self._departure: Departure | None = None  # once writes are no longer accepted
-        # The finals whose rows some peer has not fetched yet, by window, with these peers' names.
-        # Peers fetch no rows from a removed agent. None: not looked for yet.
-        self._finals: dict[bytes, list[str]] | None = None
+        self._finals: dict[str, int] = {}  # peers fetch no lists from a removed agent
         self.phase: Phase | None = None
         self._look(peers.state)
 
@@ -118,7 +117,7 @@ class Leaving:
     def lacking(self) -> dict[str, int | None]:
         """The peers that this agent waits for, and how many rows each lacks."""
         lacking = current(self._departure, self._peers.state).lacking(*self._heard())
-        for name, finals in Counter(chain.from_iterable((self._finals or {}).values())).items():
+        for name, finals in self._finals.items():
             lacking[name] = (lacking.get(name) or 0) + finals
         return lacking
 
@@ -156,12 +155,8 @@ class Leaving:
 
     async def _finals_are_handed_over(self) -> bool:
         """Whether every peer has the rows of the finals that are here."""
-        names = [peer.name for peer in self._peers.others()]
-        readers = self._peers.readers
         try:
-            self._finals = await readers.read(
-                partial(finals_lacking, lists=readers.store.lists, names=names, spaces=self._finals)
-            )
+            self._finals = await self._lists_lacking()
         except StoreError as error:  # the next look does it
             logger.warning("leaving_waits", error=str(error))
             return False

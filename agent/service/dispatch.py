@@ -101,15 +101,8 @@ class Merged:
     missing: Mapping[str, Missing] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class Coordinated:
-    """A placement: on a sharded ring, `coordinate` decides what to run in each shard (`run_in`)."""
-
-    coordinate: Callable[[Context, Any], Awaitable[Any]]
-
-
 Placement: TypeAlias = (
-    Literal["any", "receiver", "member", "policy", "policy_copy", "each"] | Merged | Coordinated
+    Literal["any", "receiver", "member", "policy", "policy_copy", "each"] | Merged
 )
 """Which shards run an action.
 
@@ -212,8 +205,6 @@ def _place(
             return _run_in_each(context, action, request)
         case Merged() as merged:
             return _run_merged(context, action, request, merged)
-        case Coordinated(coordinate):
-            return coordinate(context, request)
         case _:
             return _execute(context, action, request)
 

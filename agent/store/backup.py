@@ -86,7 +86,7 @@ def write_backup(
     copy, batch = _beside(target, ".copy"), _beside(target, ".part")
     try:
         with _copied(database, copy, progress) as journal:
-            backup = _without_identity(copy, journal, taken_ms)
+            backup = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
         pack(
             backup, copy, batch, progress, list_files(lists_folder(database)) if with_lists else ()
         )
@@ -237,7 +237,9 @@ def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
     return replay(copy, journal) if has_state else ""
 
 
-def _without_identity(copy: Path, journal: Sequence[Segment], taken_ms: int) -> Backup:
+def _without_identity(
+    copy: Path, journal: Sequence[Segment], taken_ms: int, *, with_lists: bool
+) -> Backup:
     """Remove the identity from a copy; returns the backup's header."""
     with closing(open_writer(copy)) as connection:
         damage_found = _complete(connection, journal)
@@ -247,6 +249,11 @@ def _without_identity(copy: Path, journal: Sequence[Segment], taken_ms: int) -> 
                 " then back up again"
             )
         sweep(connection)
+        if not with_lists:  # an older version would take these rows to mean that it has the lists
+            connection.execute(
+                "DELETE FROM finals"
+                " WHERE (space, hash) NOT IN (SELECT space, hash FROM final_chunks)"
+            )
         backup = _describe(connection, copy, taken_ms)
         connection.execute(
             "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"

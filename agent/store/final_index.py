@@ -20,12 +20,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
 from agent.boards.final_rewards import Group
 from agent.boards.final_rows import FinalRow
+from agent.store.schema import is_damage
 
 BUCKET_MEMBERS = 256  # on average, so that a bucket fits one SQLite page
 GROUP_PAGE_ROWS = 500
@@ -54,9 +55,19 @@ def entry_of(key: bytes, content: bytes) -> Entry:
     return key, zlib.crc32(key + content).to_bytes(4) + content
 
 
+def fetch_row(db: sqlite3.Connection, query: str, key: bytes | int) -> Any:
+    """Read one row or None. Raises ValueError if SQLite finds the database corrupt."""
+    try:
+        return db.execute(query, (key,)).fetchone()
+    except sqlite3.Error as error:
+        if is_damage(error) or getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR":
+            raise ValueError(f"cannot read the final standings: {error}") from error
+        raise
+
+
 def content_of(db: sqlite3.Connection, key: bytes, default: bytes | None = None) -> bytes:
     """Read an entry. Raises ValueError if it is corrupt, or missing without a default."""
-    row = db.execute("SELECT body FROM entries WHERE key = ?", (key,)).fetchone()
+    row = fetch_row(db, "SELECT body FROM entries WHERE key = ?", key)
     if row is None and default is not None:
         return default
     if row is None or type(row[0]) is not bytes or row[0] != entry_of(key, row[0][4:])[1]:

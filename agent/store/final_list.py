@@ -30,7 +30,8 @@ from agent.boards.final_rows import (
     unpack_chunk,
     without_names,
 )
-from agent.store.final_index import Index, IndexBuilder, content_of, entry_of
+from agent.store.final_index import Index, IndexBuilder, content_of, entry_of, fetch_row
+from agent.store.schema import is_damage
 
 FORMAT = 1  # the database's `user_version`
 CHUNKS_KEPT = 16  # unpacked, about 100 KB each
@@ -132,10 +133,16 @@ class ListReader:
 
     Args:
         is_erased: hides names that have not been removed from the database yet.
+        members: the number of rows, which lets names be removed even if the summary is corrupt.
     """
 
-    def __init__(self, db: sqlite3.Connection, is_erased: IsErased = lambda _name: False) -> None:
-        self._db = db
+    def __init__(
+        self,
+        db: sqlite3.Connection,
+        is_erased: IsErased = lambda _name: False,
+        members: int | None = None,
+    ) -> None:
+        self._db, self._members = db, members
         self._is_erased = is_erased
         self._chunks: dict[int, list[msgspec.Raw]] = {}
 
@@ -151,15 +158,14 @@ class ListReader:
 
     def chunk(self, number: int) -> bytes:
         """One chunk as it is stored, which may still have erased names."""
-        row = self._db.execute("SELECT body FROM chunks WHERE number = ?", (number,)).fetchone()
+        row = fetch_row(self._db, "SELECT body FROM chunks WHERE number = ?", number)
         if row is None or type(row[0]) is not bytes:
             raise ValueError(f"chunk {number} of the final standings is not stored on this agent")
         return row[0]
 
     def rows(self) -> Iterator[FinalRow]:
         """All rows as they are stored, in order."""
-        count = chunk_count(self.summary.members, self.summary.chunk_rows)
-        return rows_in(map(self.chunk, range(count)))[1]
+        return rows_in(map(self.chunk, self._chunk_numbers()))[1]
 
     def row(self, number: int) -> FinalRow:
         """One row, without its name if the member is erased."""
@@ -195,52 +201,61 @@ class ListReader:
             for group in (row.groups or {}).items()
         }
 
+    def _chunk_numbers(self) -> range:
+        if self._members is not None:
+            return range(chunk_count(self._members))
+        return range(chunk_count(self.summary.members, self.summary.chunk_rows))
+
     def erased_chunks(
         self, is_erased: IsErased, names: Collection[bytes] | None, pace: Paced
     ) -> set[int]:
-        """The chunks that hold erased names. Without `names` to look up, all rows are read."""
-        numbers: Iterable[int] | None = None
+        """The chunks that may hold erased names. Without `names` to look up, all rows are read."""
+        numbers: Iterable[int] = self._chunk_numbers()
         with suppress(ValueError):  # a corrupt index must not protect a name
             if names is not None and len(names) < self.summary.members:
                 rows = (row for name in names for row in self.index.candidates(name))
                 numbers = {row // self.summary.chunk_rows for row in rows}
-        if numbers is None:
-            numbers = [number for (number,) in self._db.execute("SELECT number FROM chunks")]
         erased = set()
         for number in numbers:
-            with suppress(ValueError):
-                rows_of_chunk = unpack_chunk(self.chunk(number))
-                if any(row.member is not None and is_erased(row.member) for row in rows_of_chunk):
+            try:
+                stored = (row.member for row in unpack_chunk(self.chunk(number)))
+                if any(name is not None and is_erased(name) for name in stored):
                     erased.add(number)
+            except ValueError:
+                erased.add(number)
             pace()
         return erased
 
     def copy_without(
         self, target: sqlite3.Connection, is_erased: IsErased, chunks: Collection[int], pace: Paced
     ) -> None:
-        """Copy the list into an empty database, without the erased names in some chunks."""
+        """Copy the list into an empty database, without the erased names in some chunks.
+
+        What is corrupt is left out, because it may hold a name. A read then has the list repaired.
+        """
         _create(target)
         removed: list[tuple[bytes, int]] = []
-        for number, body in self._db.execute("SELECT number, body FROM chunks"):
-            kept = without_names(body, is_erased) if number in chunks else None
-            target.execute("INSERT INTO chunks VALUES (?, ?)", (number, kept or body))
-            if kept is not None:
-                rows = enumerate(unpack_chunk(body))
-                with suppress(ValueError):
-                    first = number * self.summary.chunk_rows
+        for number in self._chunk_numbers():
+            with suppress(ValueError):
+                body = self.chunk(number)
+                kept = without_names(body, is_erased) if number in chunks else None
+                target.execute("INSERT INTO chunks VALUES (?, ?)", (number, kept or body))
+                if kept is not None:
+                    rows = enumerate(unpack_chunk(body), number * self.summary.chunk_rows)
                     removed += [
-                        (row.member, first + at)
-                        for at, row in rows
-                        if row.member is not None and is_erased(row.member)
+                        (row.member, at) for at, row in rows if row.member and is_erased(row.member)
                     ]
-            if kept is not None or number % ENTRIES_PER_STEP == 0:
+            if number in chunks or number % ENTRIES_PER_STEP == 0:
                 pace()
-        changed: dict[bytes, bytes] = {}
-        with suppress(ValueError):  # a corrupt index is rebuilt when a read needs it
+        try:
             changed = self.index.without(removed)
-        entries = self._db.execute("SELECT key, body FROM entries")
-        target.executemany(
-            "INSERT INTO entries VALUES (?, ?)",
-            ((key, changed.get(key, body)) for key, body in entries),
-        )
+            entries = self._db.execute("SELECT key, body FROM entries")
+            target.executemany(
+                "INSERT INTO entries VALUES (?, ?)",
+                ((key, changed.get(key, body)) for key, body in entries),
+            )
+        except (ValueError, sqlite3.Error) as error:
+            if isinstance(error, sqlite3.Error) and not is_damage(error):
+                raise
+            target.execute("DELETE FROM entries")
         target.execute("COMMIT")

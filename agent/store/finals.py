@@ -7,14 +7,13 @@ A row of `finals` says that this shard's live standings have equalled a list. A 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from agent.boards.finals import Final, final_of, kind_in
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
 from agent.replica.final_marks import MarkUnchanged
 from agent.store.final_list import Held
-from agent.store.list_folder import ListFolder
 from agent.store.lookup import above
 from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
@@ -53,28 +52,6 @@ def certified_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tupl
         for (version, _), (at_ms, _) in final_in(snapshot, space).certificates.items():
             first_ms[space, version] = min(at_ms, first_ms.get((space, version), at_ms))
     return first_ms
-
-
-def finals_lacking(
-    snapshot: SqliteSnapshot,
-    lists: ListFolder,
-    names: Collection[str],
-    spaces: Iterable[bytes] | None = None,
-) -> dict[bytes, list[str]]:
-    """By window, the agents that have not certified the final whose rows are here.
-
-    An agent certifies only once it has the rows itself. `spaces`: all where None.
-    """
-    lacking = {}
-    for space in certified_spaces(snapshot) if spaces is None else spaces:
-        final = final_in(snapshot, space)
-        told = final.in_force
-        if told is None or told.hash not in lists.of(space):
-            continue
-        behind = [name for name in names if (told.version, name) not in final.certificates]
-        if behind:
-            lacking[space] = behind
-    return lacking
 
 
 def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:

@@ -25,7 +25,6 @@ from agent.errors import StoreError, words_of
 from agent.store.final_list import Held, IsErased, ListReader, Paced, write_list
 from agent.store.listed_members import ListedMembers
 from agent.store.lock import give, make_folder, sync_file, sync_folder
-from agent.store.schema import is_damage
 
 FOLDER = "finals"
 UNFINISHED = "*.part"
@@ -48,6 +47,10 @@ def list_files(folder: Path) -> list[Path]:
 
 def _tag(space: bytes) -> str:
     return blake2b(space, digest_size=8).hexdigest()
+
+
+def _members_in(name: str) -> int:
+    return int(name.split(".")[2])
 
 
 def _publish(part: Path, path: Path) -> None:
@@ -133,7 +136,7 @@ class ListFolder:
     @contextmanager
     def open(self, held: Held, is_erased: IsErased = lambda _name: False) -> Iterator[ListReader]:
         """Read a list."""
-        with self._open(self.path(held).name, is_erased) as reader:
+        with self._open(self.path(held).name, held.members, is_erased) as reader:
             yield reader
 
     def chunk(self, held: Held, number: int) -> bytes | None:
@@ -144,15 +147,16 @@ class ListFolder:
         return None
 
     @contextmanager
-    def _open(self, name: str, is_erased: IsErased = lambda _name: False) -> Iterator[ListReader]:
+    def _open(
+        self, name: str, members: int, is_erased: IsErased = lambda _name: False
+    ) -> Iterator[ListReader]:
         try:
             with closing(
                 sqlite3.connect(f"{self._uri}/{name}?immutable=1&mode=ro", uri=True)
             ) as db:
-                yield ListReader(db, is_erased)
+                yield ListReader(db, is_erased, members)
         except sqlite3.Error as error:
-            is_bad = is_damage(error) or getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR"
-            if is_bad or not (self.folder / name).exists():
+            if not (self.folder / name).exists():
                 raise ValueError(f"cannot read the final standings: {error}") from error
             raise StoreError(f"{self.folder / name}: {error}") from error
 
@@ -207,7 +211,7 @@ class ListFolder:
                         each.name or b"" for each in now.unfinished() if not erased.has(each.id)
                     ]
                     are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
-                    self._erase(part.name, now, names if are_all else None, pace)
+                    self._erase(part.name, held.members, now, names if are_all else None, pace)
                 _publish(part, path)
                 self._windows[_tag(space)] = {**self.of(space), held.hash: held.members}
         return held
@@ -231,7 +235,7 @@ class ListFolder:
             self._cover(name, name, pace)
 
     def _cover(self, source: str, name: str, pace: Paced) -> None:
-        with suppress(ValueError, StoreError), self._open(source) as reader:
+        with suppress(ValueError, StoreError), self._open(source, _members_in(name)) as reader:
             self._members.cover(name, reader.index.name_hashes(), pace)
 
     def erasing(
@@ -245,14 +249,21 @@ class ListFolder:
         if covered is not self._members.covered:  # the set has just failed
             listed = names if names is None else [*names]
         for name in sorted(uncovered if listed == [] else files):
-            with self._lock, suppress(ValueError):  # corruption may be permanent
-                self._erase(name, erased, names if name in uncovered else listed, pace)
+            with self._lock, suppress(ValueError):  # the file was deleted
+                self._erase(
+                    name, _members_in(name), erased, names if name in uncovered else listed, pace
+                )
             yield
 
     def _erase(
-        self, name: str, erased: Erasures, names: Collection[bytes] | None, pace: Paced
+        self,
+        name: str,
+        members: int,
+        erased: Erasures,
+        names: Collection[bytes] | None,
+        pace: Paced,
     ) -> None:
-        with self._open(name) as reader:
+        with self._open(name, members) as reader:
             if chunks := reader.erased_chunks(erased.closed, names, pace):
                 with self._unfinished((self.folder / name).stat().st_size) as part:
                     with closing(sqlite3.connect(part, isolation_level=None)) as db:

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from agent.boards.erasures import Erasures, id_of, key_cell, tombstone_cell
-from agent.boards.final_rows import NO_HEADER, ranked_rows
+from agent.boards.final_rows import NO_HEADER, ranked_rows, unpack_chunk
 from agent.crdt.cell import Row
 from agent.errors import StoreError
 from agent.store.final_list import unpaced
@@ -84,6 +84,17 @@ def test_corrupt_index_does_not_protect_a_name(lists):
     assert edit(lists.path(held), "UPDATE entries SET body = 7 WHERE key <> x'73'") == 1
     erase(lists, b"bob")
     assert names_in(lists, held) == [b"ann", None, b"cy"]
+
+
+def test_no_corrupt_page_protects_a_name(lists):
+    held = add(lists, b"monday", [b"p%d" % number for number in range(1_100)])
+    intact = lists.path(held).read_bytes()
+    for start in range(0, len(intact), 4_096):
+        lists.path(held).write_bytes(intact[:start] + bytes(4_096) + intact[start + 4_096 :])
+        erase(lists, b"p1050")
+        chunk = lists.chunk(held, 1)
+        assert chunk is None or unpack_chunk(chunk)[50].member is None, start
+        assert chunk is not None or lists.path(held).stat().st_size < len(intact), start
 
 
 def test_names_erased_before_and_during_a_write_are_not_stored(lists):

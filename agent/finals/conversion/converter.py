@@ -20,7 +20,7 @@ from agent.boards.final_rows import hash_of_shards, split_chunk, unpack_chunk
 from agent.boards.finals import order_of
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, TIES_SPACE
-from agent.errors import TallyringError, Unavailable
+from agent.errors import NotFound, TallyringError, Unavailable
 from agent.finals.changes import FinalChanges, Revision
 from agent.finals.conversion.certificates import (
     OldShard,
@@ -32,7 +32,7 @@ from agent.finals.conversion.certificates import (
 )
 from agent.finals.conversion.rows import OldRows, merged_rows
 from agent.finals.parts import part_of
-from agent.finals.peer_calls import FinalCalls
+from agent.finals.peer_calls import ChunkMissing, FinalCalls
 from agent.finals.supply import Content, Supply
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.features import ONE_LIST
@@ -49,7 +49,8 @@ from agent.store.snapshot import SqliteSnapshot
 logger = structlog.get_logger()
 
 WINDOWS_AT_ONCE = 50
-BUSY_S = 0.25  # between two turns while anything is left to convert
+BUSY_S = 1.0  # between two turns while anything is left to convert
+RETRY_S = 0.25
 IDLE_S = 30.0  # afterwards: an older agent may still join
 
 
@@ -99,6 +100,7 @@ class Converter:
         self._unconverted: set[bytes] = set()  # windows whose certificates are not whole yet
         self._unfinished: set[bytes] = set()  # those that an older agent may still certify
         self._uses: dict[bytes, Use] | None = None  # of the windows with old rows in this shard
+        self._lost: set[Held] = set()  # lists that this region's old rows cannot make
         self._are_frozen_kept = self._is_sharded
         self.loop = BackgroundLoop("converting_finals", self._turn, retry_s=BUSY_S)
         if self._is_sharded:
@@ -138,10 +140,10 @@ class Converter:
             if self._is_sharded and not self._shards.own:
                 await self._convert_certificates()
             await self._delete_rows()
-        except Unavailable:  # a shard is down, which the status shows
-            return BUSY_S
+        except Unavailable:  # a shard is starting or down, which the status shows
+            return RETRY_S
         if self._uses or self._is_mixed or self._unconverted:
-            return BUSY_S if self._is_surveyed and not self._is_mixed else 4 * BUSY_S
+            return BUSY_S
         return IDLE_S if self._is_sharded and not self._shards.own else None
 
     # --- in shard 0 -----------------------------------------------------------------------------
@@ -198,13 +200,18 @@ class Converter:
 
         def read(shard: int, hash_: bytes, number: int) -> OldRows:
             request = held.space, hash_, number
-            if shard:
-                return job.wait(partial(SHARD_OLD_ROWS.ask, self._shards, shard, request))
-            return job.wait(partial(self.old_rows, request))
+            try:
+                if shard:
+                    return job.wait(partial(SHARD_OLD_ROWS.ask, self._shards, shard, request))
+                return job.wait(partial(self.old_rows, request))
+            except NotFound as error:
+                self._lost.add(held)
+                raise ChunkMissing(str(error)) from error
 
         for version in old_versions(shards):
             if hash_of_shards(version.hashes) == held.hash:
                 return merged_rows(version, placed and order_of(placed.encoding), read)
+        self._lost.add(held)
         return None
 
     async def uses(self, spaces: list[bytes]) -> list[Use]:
@@ -217,10 +224,14 @@ class Converter:
             held = lists.of(space)
             missing = [Held(space, *each[1:3]) for each in final.lists if each.hash not in held]
             may_follow = is_mixed and not final.certified_by(())
-            if is_unknown or may_follow or not all(map(self._supply.has_failed, missing)):
+            if not self._is_sharded:
+                uses.append(Use.ROWS if missing or not self._are_frozen_kept else Use.NOTHING)
+            elif is_unknown or may_follow or not self._lost.issuperset(missing):
                 uses.append(Use.ORDER)
             else:
-                is_needed = is_mixed or missing or not self._are_frozen_kept
+                # A revision replaces a list whose rows are lost, and lets the rest be deleted.
+                is_current_lost = bool(missing) and final.lists[0].hash not in held
+                is_needed = is_mixed or is_current_lost
                 uses.append(Use.ROWS if is_needed else Use.NOTHING)
         return uses
 
@@ -251,11 +262,13 @@ class Converter:
         )
 
     async def old_rows(self, request: tuple[bytes, bytes, int]) -> OldRows:
-        """A chunk of this shard, from a peer if necessary. Raises `busy` if none has it."""
+        """A chunk of this shard, from a peer if necessary. Raises NotFound if it is lost."""
         try:
             chunk = await self._calls.chunk(*request)
             return await self._readers.read(partial(_with_positions, chunk))
         except ValueError as error:
+            if self._calls.has_heard_all():
+                raise NotFound("not_certified", str(error)) from error
             raise Unavailable("busy", str(error)) from error
 
     async def _delete_rows(self) -> None:

@@ -80,11 +80,17 @@ def merged_rows(
     shards = [keys(shard) for shard in firsts]
     origins = [origins_in(firsts[shard].chunk)[:1] for shard, (_, rows) in headers.items() if rows]
     if all(each and 1 in (each[0] or {}) for each in origins):  # certified before the first split
-        rows = _ranked(order, heapq.merge(*shards, key=lambda key: key.numbers[1]), lambda _: False)
+        rows = _ranked(order, heapq.merge(*shards, key=_first_number), lambda _: False)
     else:
         is_uncertain = Doubts(order).add if known or len(with_rows) == 1 else lambda _: True
         rows = _ranked(order, order.merged(shards), is_uncertain)
     return ListHeader(rewards, parts, known), rows
+
+
+def _first_number(key: SortKey) -> int:
+    if 1 not in key.numbers:
+        raise ValueError("a row lacks its number from before the first split")
+    return key.numbers[1]
 
 
 def _guessed_order(firsts: Iterable[OldRows]) -> Order:

@@ -61,7 +61,9 @@ class PendingFinal(msgspec.Struct):
 def certificate_answer(final: Final, certificate: Certificate) -> CertificateAnswer:
     """A certificate as answers show it."""
     begun = [each for (number, _), each in final.overrides.items() if number == certificate.version]
-    override = max(begun, default=_NO_OVERRIDE)
+    agents = certificate.agents if isinstance(certificate.agents, tuple) else ()
+    followed = [each for each in begun if {*each.without}.isdisjoint(agents)]
+    override = max(followed or begun, default=_NO_OVERRIDE)
     return answer_from(
         CertificateAnswer,
         certificate,

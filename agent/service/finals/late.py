@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from itertools import chain
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_rows import CHUNK_ROWS
+from agent.boards.bans import Bans
 from agent.boards.finals import Certificate
 from agent.entry import Score
 from agent.finals.shard_calls import SHARD_LATE
@@ -21,6 +20,8 @@ from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import FinalRequest, certificate_of, find_final
 from agent.store.final_list import ListReader
 from agent.store.pace import Pace
+
+STEP_ROWS = 50
 
 
 class LateEntry(msgspec.Struct):
@@ -81,15 +82,13 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
     requested = await find_final(services, request)
     certificate = await certificate_of(services, requested, None)
     state, board, held = services.queue.state, requested.board.name, requested.held(certificate)
-    has_bans = bool(state.bans.hidden_sum(board)) and not request.shard
-    hides = partial(state.bans.hides, board=board) if has_bans else None
     count, banned = await read_list(
-        services, requested, certificate, partial(_banned, certificate, hides)
+        services, requested, certificate, partial(_banned, certificate, state.bans, board)
     )
     own = services.certifier.late.of(held)
     shards = [(own.members, [*own.shown]), *await SHARD_LATE.ask_others(services.shards, held)]
     if request.shard:
-        shards = []
+        shards, count, banned = [], 0, []
     shown = sorted(chain(*(each for _, each in shards)), key=lambda late: late.member)
     offset, limit = request.offset, request.limit
     end = offset + limit
@@ -120,18 +119,20 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
 
 
 def _banned(
-    certificate: Certificate, hides: Callable[[bytes], bool] | None, reader: ListReader
+    certificate: Certificate, bans: Bans, board: str, reader: ListReader
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
-    count, banned, pace = 0, list[BannedEntry](), Pace()
-    if hides is None:
-        return count, banned
-    for number, row in enumerate(reader.rows(), 1):
-        if row.member is not None and hides(row.member):
+    count, banned, numbers, pace = 0, list[BannedEntry](), set[int](), Pace()
+    for looked_up, member in enumerate(bans.hidden(board) if bans.hidden_sum(board) else (), 1):
+        numbers.update(reader.index.candidates(member))
+        if looked_up % STEP_ROWS == 0:
+            pace()
+    for read, row in enumerate(map(reader.row, sorted(numbers)), 1):
+        if row.member is not None and bans.hides(row.member, board):
             count += 1
             if len(banned) < LATE_SHOWN_MAX:
                 name = row.member.decode(errors="replace")
                 banned.append(BannedEntry(row.rank, name, certificate.score_format.show(row.score)))
-        if number % CHUNK_ROWS == 0:
+        if read % STEP_ROWS == 0:
             pace()
     return count, banned

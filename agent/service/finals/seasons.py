@@ -15,23 +15,23 @@ async def check_seasons_are_new(services: Services, current: Board, proposed: Bo
     """Raise `board_conflict` if a change adds a window whose ID was certified with other bounds."""
     known = {counted.marks for counted in current.counted}
     added = {
-        counted.series.name: counted
-        for counted in proposed.counted
-        if counted.marks not in known and counted.series.name.startswith("season:")
+        counted.series.name: counted for counted in proposed.counted if counted.marks not in known
     }
     if not added:
         return
-    check_converted(services, b"")
+    if any(name.startswith("season:") for name in added):
+        check_converted(services, b"")
     prefix = prefix_of(proposed.name, proposed.generation)
     for space in await services.readers.read(lambda snapshot: certified_spaces(snapshot, prefix)):
         decoded = decode_space(space)
         counted = None if decoded is None else added.get(name_of_id(decoded.window))
         if decoded is None or counted is None or space.startswith(counted.prefix):
             continue
-        if counted.series.window(decoded.window) is not None:
+        window = counted.series.window(decoded.window)
+        if window is not None and window.start_ms >= counted.opens_ms:
             raise Conflict(
                 "board_conflict",
                 f"windows: {decoded.window} of board {proposed.name!r} already has final standings"
                 " with other dates",
-                hint="give the new season another name",
+                hint="give the new season another name, or add a calendar window a day later",
             )

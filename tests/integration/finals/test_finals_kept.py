@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE
 from agent.entry import Entry
 from agent.finals import supply
+from agent.finals.handover import Handover
 from agent.finals.making import ListMaker
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
@@ -61,7 +63,7 @@ async def complete(agent: Agent) -> int:
 
 async def leave(agent: Agent) -> None:
     """Have an agent leave its ring, and wait until it has."""
-    leaving = Leaving(agent.peers)
+    leaving = Leaving(agent.peers, Handover(agent.peers, agent.certifier._calls).lacking)
     async with asyncio.TaskGroup() as tasks:
         run = tasks.create_task(leaving.run())
         await leaving.leave()
@@ -103,6 +105,50 @@ async def test_an_agent_that_leaves_hands_its_finals_over(tmp_path: Path) -> Non
             return not [each for each in await spaces(b) if each.startswith("day")]
 
         await eventually(collected)
+
+
+async def test_leaving_waits_for_a_peer_that_has_certified_but_lost_its_lists(
+    tmp_path, monkeypatch
+):
+    fetch, may_fetch = FinalCalls.fetch, asyncio.Event()
+
+    async def fetch_when_allowed(*arguments):
+        return await fetch(*arguments) if may_fetch.is_set() else None
+
+    async with ring_of(tmp_path, ("a", "b")) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await a.do(scores(p=5, q=4))
+        ring.clock.ms = CLOSED
+        await certified(ring)
+        await a.do(SetBan(b"p", "cup", None, "cheat", "op"))
+        await a.do(OverrideFinal(space_of(a), 1, (), "without p", "op"))
+        await certified(ring, version=1)
+        await ring.stop("b")
+        shutil.rmtree(tmp_path / "b" / "finals")
+        monkeypatch.setattr(FinalCalls, "fetch", fetch_when_allowed)
+        monkeypatch.setattr(supply, "EARLIER_RETRY_S", 0)
+        b, handover = await ring.start("b"), Handover(a.peers, a.certifier._calls)
+        await same_state(ring)
+        assert await handover.lacking() == {"b": 2}
+        may_fetch.set()
+        await eventually(handover.lacking, equals={})
+        assert shown(await rows(b, version=0)) == [(1, "p", 5), (2, "q", 4)]
+
+
+async def test_list_without_disk_space_delays_no_other_window(tmp_path):
+    async with ring_of(tmp_path, ("a",)) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await fill(a, 1)
+        await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
+        a.certifier.lists.missing_bytes = lambda size: max(0, size - 1_000)
+        ring.clock.ms = CLOSED
+        await certified(ring, "daily")
+        await eventually(lambda: "disk space" in a.certifier.status().trouble)
+        a.certifier.lists.missing_bytes = lambda _size: 0
+        await certified(ring)
+        await eventually(lambda: a.certifier.status().trouble, equals="")
 
 
 async def test_an_import_leaves_the_finals_of_the_ring(tmp_path: Path) -> None:
@@ -210,7 +256,7 @@ async def test_a_final_is_certified_while_members_are_banned(
         ring.clock.ms = CLOSED
         await certified(ring)
         assert len(banned) == 2
-        assert len([*tmp_path.glob("a/finals/*.list")]) == 1
+        assert len(a.certifier.lists.of(space_of(a))) == 1
 
 
 async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -> None:
