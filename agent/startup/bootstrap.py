@@ -136,16 +136,19 @@ async def _large_seeds(
 ) -> list[PeerConnection]:
     """The seeds with enough cells for a snapshot; first the one whose snapshot was begun."""
     seeds: list[tuple[bool, int, PeerConnection]] = []
-    for url in urls:
+
+    async def look(url: str) -> None:
         link = PeerConnection(url)
         try:
             offer = await calls.look(link)
         except ExchangeRefused as error:
             logger.info("seed_has_no_snapshot", seed=url, error=str(error))
-            continue
+            return
         link.name = offer.sender.agent
         if offer.cells >= config.gossip.snapshot_cells_min:
             seeds.append((url == fetching.url, offer.cells, link))
+
+    await asyncio.gather(*map(look, urls))  # each unreachable seed takes a timeout
     return [link for *_, link in sorted(seeds, key=lambda each: each[:2], reverse=True)]
 
 
