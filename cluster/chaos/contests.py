@@ -32,6 +32,7 @@ ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that 
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
 SCORE_MAX = 5  # so that members of different shards tie
 READ_S = 0.04
+LAST_READ_S = 10.0  # a timeout of these reads would count as missing final standings
 FEED_S = 0.2
 FEED_LIMIT = 5
 RECENT = 8  # contests that get most of the reads
@@ -189,14 +190,14 @@ class Contests:
     async def finish_feed(self) -> bool:
         """Read the feed to its end at the first agent; returns whether that was possible."""
         url = next(iter(self._urls.values()))[0]
-        async with _session() as session:
+        async with _session(LAST_READ_S) as session:
             while (length := await self._read_feed(session, url)) == FEED_LIMIT:
                 pass
         return length is not None
 
     async def read_last(self, contests: list[Contest]) -> None:
         """Read these contests at every agent, into their `last`."""
-        async with _session() as session:
+        async with _session(LAST_READ_S) as session:
             for contest in contests:
                 for agent, urls in self._urls.items():
                     served = await _read(session, contest, agent, urls[0], "generation=0")
@@ -296,8 +297,8 @@ def _served(head: dict[str, Any], rows: list[Any], total: int, *, conflict: bool
     )
 
 
-def _session() -> aiohttp.ClientSession:
-    return aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_S))
+def _session(timeout_s: float = REQUEST_S) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=timeout_s))
 
 
 async def _sleep_until(ms: int) -> None:

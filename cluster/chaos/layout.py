@@ -20,6 +20,12 @@ class Layout:
         """The names of all agents."""
         return [agent for region in self.regions for agent in self.agents_in(region)]
 
+    @property
+    def one_agent_per_region(self) -> list[str]:
+        """Enough agents to read everything, on different machines in different regions."""
+        regions = enumerate(self.regions)
+        return [self.agents_in(region)[number % self.machines] for number, region in regions]
+
     def agents_in(self, region: str) -> list[str]:
         """The names of a region's agents, in the order of their shards."""
         if self.machines == 1:

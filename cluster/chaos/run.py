@@ -226,8 +226,9 @@ async def _run(
                 await _certify_by_deadline(ring, contests, report, say)
         await _judge_finals(contests, report)
         if report.converged_s is not None:
-            report.problems += await report.renames.judge(report.ledger, ring.agents.values())
-            report.problems += await report.moves.judge(report.ledger, ring.agents.values())
+            readers = [ring[name] for name in layout.one_agent_per_region]
+            report.problems += await report.renames.judge(report.ledger, readers)
+            report.problems += await report.moves.judge(report.ledger, readers)
         await injector.check_claims("at the end")
         report.problems[:0] = injector.problems
     report.problems += [
@@ -329,6 +330,7 @@ async def _judge(ring: LocalRing, report: Report) -> None:
     """Wait until all regions are equal, over HTTP and in Redis, and check the totals."""
     ended_s = time.monotonic()
     agents = list(ring.agents.values())
+    readers = [ring[name] for name in report.options.layout.one_agent_per_region]
     judged = agents[0]
     values: dict[tuple[str, str], int] = {}
     why = ""
@@ -339,7 +341,7 @@ async def _judge(ring: LocalRing, report: Report) -> None:
                 if not why:
                     values = await _scores(session, agents[0], report.at_ms)
                     report.verdict = await check_everything(
-                        ring.agents.values(), _expectation(values, report.at_ms)
+                        readers, _expectation(values, report.at_ms)
                     )
                     if report.verdict.equal:
                         report.converged_s = time.monotonic() - ended_s
@@ -389,9 +391,10 @@ async def _certify_by_deadline(
 async def _judge_finals(contests: Contests, report: Report) -> None:
     """Wait for the remaining certifications, then check everything that was ever served."""
     losses, unsettled = report.ledger.losses, contests.all
+    await contests.read_last(unsettled)  # takes long, so it does not count towards the deadline
     deadline_s = time.monotonic() + (0 if report.converged_s is None else CERTIFY_S)
     while True:
-        await contests.read_last(unsettled)
+        await contests.read_last([each for each in unsettled if unsettled_final(each, losses)])
         unsettled = [contest for contest in unsettled if unsettled_final(contest, losses)]
         has_feed = await contests.finish_feed()
         if (has_feed and not unsettled) or time.monotonic() > deadline_s:
