@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from functools import cache
 from itertools import chain
 from math import inf
 from pathlib import Path
@@ -214,6 +215,10 @@ class Config:
         return sorted({*chain(*_ranges(self.agent.run))}) or range(self.ring.shards)
 
 
+# Resolving the hints takes two thirds of a parse.
+_type_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
+
+
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
     """Read a configuration file, with the environment on top; ConfigError names the field."""
     try:
@@ -225,7 +230,7 @@ def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
 
 def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str]) -> Config:
     """A validated configuration from its document and the environment."""
-    sections = get_type_hints(Config)
+    sections = _type_hints(Config)
     for name in document:
         if name not in sections:
             raise ConfigError(
@@ -250,7 +255,7 @@ def _section(
     given = document.get(name, {})
     if not isinstance(given, dict):
         raise ConfigError(name, "must be a section, not a value")
-    hints = get_type_hints(cls)
+    hints = _type_hints(cls)
     for key in given:
         if key not in hints:
             raise ConfigError(

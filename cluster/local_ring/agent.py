@@ -37,7 +37,7 @@ HELD_MAX = 64  # ports: more than a ring has
 _random = SystemRandom()
 _held: deque[socket.socket] = deque()
 _server = multiprocessing.get_context("forkserver")
-_server.set_forkserver_preload(["agent.__main__"])
+_server.set_forkserver_preload(["cluster.local_ring.preload"])
 
 
 class AgentProcess:

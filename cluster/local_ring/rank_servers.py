@@ -20,6 +20,7 @@ from cluster.local_ring.agent import free_port
 
 PRIMARIES = 3
 SERVICE = "main"
+POLL_S = 0.03
 READY_S = 100.0
 DOWN_MS = 2_000  # of silence, after which others take over: longer than a busy machine pauses
 
@@ -68,7 +69,7 @@ async def _until(holds: Callable[[], Awaitable[bool]]) -> None:
     """Wait until other processes have brought something about."""
     async with asyncio.timeout(READY_S):
         while not await holds():  # noqa: ASYNC110 -- they have no event
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(POLL_S)
 
 
 async def start_server(stack: AsyncExitStack, folder: Path, *options: str) -> Server:
