@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import time
 from collections.abc import Callable
 from types import FrameType
 
-POLL_S = 0.01
+POLL_S, POLL_MAX_S = 0.01, 0.1
 REPR_CHARS_MAX = 2_000
 _TRUTHY = object()
 
@@ -18,26 +19,34 @@ async def eventually(
     *,
     equals: object = _TRUTHY,
     poll_s: float = POLL_S,
+    steady: bool = False,
 ) -> None:
     """Call `read`, sync or async, until its result is truthy, or matches `equals` if given.
 
     `within_s` guards against hangs. Do not use it to assert speed.
+
+    A long wait repeats an expensive `read` less often, to leave the CPU to the agents. Set `steady`
+    if `read` generates the test's load or must observe a brief state.
 
     Raises:
         TimeoutError: with the last result and the variables that it was computed from.
     """
     last: object = "(the first call did not return)"
     last_frame = None
+    began_s = time.monotonic()
     try:
         async with asyncio.timeout(within_s) as deadline:
             while True:
+                called_s = time.monotonic()
                 result = read()
                 frame = getattr(result, "cr_frame", None)
                 last = await result if inspect.isawaitable(result) else result
                 last_frame = frame
                 if last if equals is _TRUTHY else last == equals:
                     return
-                await asyncio.sleep(poll_s)
+                read_s, waited_s = time.monotonic() - called_s, called_s - began_s
+                backoff_s = 0 if steady else min(10 * read_s, waited_s / 4, POLL_MAX_S)
+                await asyncio.sleep(max(poll_s, backoff_s))
     except TimeoutError as error:
         if not deadline.expired():
             raise

@@ -177,7 +177,7 @@ async def half(session: aiohttp.ClientSession, agent: LocalAgent) -> None:
         filled = said["total"] and said["done"] >= said["total"] / 2
         return bool(filled) or (began and not said["boards"] and said["phase"] == "following")
 
-    await eventually(there)
+    await eventually(there, steady=True)
 
 
 async def half_is_there(agent: LocalAgent) -> None:

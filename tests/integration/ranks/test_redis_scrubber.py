@@ -283,7 +283,7 @@ async def test_rounds_go_on_by_themselves_while_members_are_written(
                 agent.add("points", {name: 1})
                 return redis_scrubber.counts.rounds >= 3
 
-            await eventually(three_rounds)
+            await eventually(three_rounds, steady=True)
             going.cancel()
         assert redis_scrubber.counts.differences == 0
         assert redis_scrubber.report.round_ended_ms is not None

@@ -187,7 +187,7 @@ async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
             await a.do(Erase(b"p%d" % erased, bytes(16)))
             return a.collector.counts.confirmed > 10
 
-        await eventually(confirmed, 60.0)
+        await eventually(confirmed, 60.0, steady=True)
 
 
 async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monkeypatch):

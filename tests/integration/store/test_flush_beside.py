@@ -302,7 +302,7 @@ async def test_the_tables_follow_also_where_it_is_never_quiet(
             on_disk.add("m", 1)
             return len(in_tables(on_disk.path)) > 0
 
-        await eventually(goes_on)
+        await eventually(goes_on, steady=True)
         flushing.cancel()
     readers.close()
 
