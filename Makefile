@@ -21,13 +21,14 @@ VENV := .venv
 BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-to-run
 STAMP := $(VENV)/.installed
+COMPILED := $(VENV)/.compiled
 ARGS ?=
 MINUTES ?= 10
 
-# Tests share nothing but the processor (own folders, own ports), so they run in four processes: some always wait.
-# A module stays in one process, which starts its ring once; the small ones come last.
+# Tests share nothing but the processor (own folders, own ports), so they run in five processes: some always wait.
+# A module stays in one process, which starts its ring once; tests/conftest.py orders the modules.
 # PYTEST_WORKERS=0 runs them in this one, for a debugger; PYTEST_ARGS selects tests.
-PYTEST_WORKERS ?= 4
+PYTEST_WORKERS ?= 5
 PYTEST_ARGS ?=
 PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loadscope-reorder --durations=20 $(PYTEST_ARGS)
 
@@ -55,10 +56,12 @@ try: $(RUN)
 demo: $(RUN)
 	$(BIN)/tallyring demo $(ARGS)
 
+# These tests rarely wait, so one process per core is enough.
+check: PYTEST_WORKERS = auto --maxprocesses 4
 check: lint
 	$(PYTEST) tests/integration/api/test_actions.py tests/unit
 
-test: lint
+test: lint $(COMPILED)
 	$(PYTEST)
 
 # faketime (apt install faketime) shifts the clock of every process, also of Redis. Without its "monotonic fix"
@@ -131,8 +134,13 @@ $(STAMP): $(RUN)
 	$(BIN)/python -m pip install --quiet -e '.[dev]' -c constraints.txt
 	@touch $@
 
+# Write the bytecode once, or every worker of the first run compiles all modules. That run reports any errors.
+$(COMPILED): $(STAMP)
+	@$(BIN)/python -m pytest --collect-only >/dev/null || true
+	@touch $@
+
 clean:
-	rm -rf build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(COMPILED) build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find agent client cluster bench tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
 
 distclean: clean

@@ -1,9 +1,10 @@
-"""Suite-wide settings: reproducible Hypothesis runs and a socket leak check."""
+"""Suite-wide settings: reproducible Hypothesis runs, module order and a socket leak check."""
 
 from __future__ import annotations
 
 import gc
 import socket
+from collections import defaultdict
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -19,6 +20,26 @@ settings.register_profile(
 # `make soak` selects this profile with --hypothesis-profile.
 settings.register_profile("random", settings.get_profile("seeded"), derandomize=False)
 settings.load_profile("seeded")
+
+# As in an agent. At the default of 700, garbage collection takes a sixth of test collection.
+gc.set_threshold(50_000)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    """Spread each folder's modules over the run, and finish with the short unit tests.
+
+    Workers then run CPU-bound modules while others wait for timers, and few rings run at once.
+    """
+    folders = defaultdict(list)
+    for path in dict.fromkeys(item.path for item in items):
+        folders[path.parent].append(path)
+    starts = {
+        path: 1 if folder.name == "unit" else index / len(paths)
+        for folder, paths in folders.items()
+        for index, path in enumerate(paths)
+    }
+    items.sort(key=lambda item: starts[item.path])
 
 
 def pytest_collection_finish():

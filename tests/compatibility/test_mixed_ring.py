@@ -17,9 +17,9 @@ BACKLOG = 3_000  # keyed entries per side, which take several chunks
 BOARD = {"rule": "sum", "ties": "member", "windows": [{"name": "all"}, {"name": "day"}]}
 
 
-@pytest.fixture
-def released_tree(tmp_path):
-    return export_release(RELEASE, tmp_path)
+@pytest.fixture(scope="module")
+def released_tree(tmp_path_factory):
+    return export_release(RELEASE, tmp_path_factory.mktemp("release"))
 
 
 def entries(side, count):
