@@ -29,6 +29,7 @@ THEMES = (
     "members",
     "network",
     "reuse",
+    "shards",
     "windows",
 )
 

@@ -8,15 +8,17 @@ anything may happen to the agent, as it may while a reader scans or an operation
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from functools import partial
+from typing import NamedTuple
 
-from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.final_rows import FinalRow, ListHeader, Ranked
 from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.crdt.slot import Kind
 from agent.finals.deadline import with_deadline
-from agent.finals.standings import Ordered, merged_list, summed
+from agent.finals.parts import basis_of
+from agent.finals.standings import Ordered, Summed, merged_list, summed
 from agent.finals.steps import (
     Copied,
     CopyStandings,
@@ -28,6 +30,7 @@ from agent.finals.steps import (
     SumStandings,
     Wait,
     closed_windows,
+    gets_final,
     next_action,
 )
 from agent.replica.final_marks import MakeHashKey, MarkUnchanged, SayFinal
@@ -46,6 +49,20 @@ Told = Callable[[str, bytes, bytes], None]
 """(what, a window's space, a hash): what the run's judge is told of: copied, frozen."""
 
 
+class _Sorted(NamedTuple):
+    basis: bytes
+    summed: Summed
+    members: list[Ranked]
+
+
+def _sorted(shard: SimulatedAgent, space: bytes) -> _Sorted:
+    placed = shard.state.catalog.placed(space)
+    if placed is None:
+        return _Sorted(basis_of(None), Summed(0, 0, 0), [])
+    with closing(Ordered(shard.disk.snapshot(), placed, shard.state, unpaced)) as ordered:
+        return _Sorted(basis_of(placed), ordered.summed, ordered.page(ROWS_MAX))
+
+
 class Mover:
     """Makes the next move of one agent towards finals.
 
@@ -53,7 +70,8 @@ class Mover:
         source: where chunks of finals are fetched.
         tell: told what was copied and frozen.
         unreachable: the agents that this one cannot reach.
-        on_copy: called with the space, hash and rows of each copy of a board with bands.
+        on_copy: called with the space, hash and rows of each new list.
+        others: the other shards of its region; None for one that does not respond.
     """
 
     def __init__(
@@ -65,6 +83,7 @@ class Mover:
         seen: Counter[str],
         unreachable: Collection[str],
         on_copy: Callable[[bytes, bytes, list[FinalRow]], None],
+        others: Sequence[SimulatedAgent | None] = (),
     ) -> None:
         self._agent = agent
         self._its = agent.certifying
@@ -74,6 +93,7 @@ class Mover:
         self._seen = seen
         self._unreachable = unreachable
         self._on_copy = on_copy
+        self._others = others
         self.problems: list[str] = []
 
     def move(self) -> bool:
@@ -84,7 +104,9 @@ class Mover:
             return True
         snapshot, state = agent.disk.snapshot(), agent.state
         kinds = kind_in(state.shard, Kind.CERTIFICATE), Kind.DIGEST
-        spaces = sorted(closed_windows(snapshot.spaces(), state).union(snapshot.marked(kinds)))
+        elsewhere = (space for report in progress.reports for space in report.windows)
+        closed = closed_windows({*snapshot.spaces(), *elsewhere}, state)
+        spaces = sorted(closed.union(snapshot.marked(kinds), progress.pending))
         for number in range(len(spaces)):
             at = (progress.turn + number) % len(spaces)
             self._look(spaces[at])
@@ -97,13 +119,14 @@ class Mover:
         """Look at one window and prepare its next step."""
         progress, state, disk = self._its, self._agent.state, self._agent.disk
         final = final_in(disk.snapshot(), space)
-        final = with_deadline(final, space, state, progress.now_ms, self._unreachable)
-        window, held = (
-            progress.pending.setdefault(space, PendingWindow()),
-            disk.lists_of(space),
-        )
+        unqueried = PendingWindow(others=None if self._others else ())
+        window, held = progress.pending.setdefault(space, unqueried), disk.lists_of(space)
+        others = window.others or ()
+        final = with_deadline(final, space, state, progress.now_ms, self._unreachable, others)
         match next_action(space, window, final, held, state, unreachable=self._unreachable):
             case Wait():
+                if final.in_force is None and not gets_final(space, state):
+                    progress.pending.pop(space)
                 self._fetch_earlier(space, final)
             case Finish(kept):
                 progress.pending.pop(space)
@@ -126,7 +149,7 @@ class Mover:
             case Say() as action:
                 progress.prepared.append(lambda: self._say(action, window))
 
-    def _run(self, operation: SayFinal | MarkUnchanged | MakeHashKey) -> bool:
+    def _run(self, operation: SayFinal | MakeHashKey) -> bool:
         answer = self._agent.run([operation], self._its.now_ms)[0]
         return answer is True
 
@@ -135,23 +158,27 @@ class Mover:
         agent, space, board = self._agent, copy.window.space, copy.window.board.name
         agent.disk.keep_lists(space, copy.final.hashes)
         window.copied = {}
-        with closing(Ordered(agent.disk.snapshot(), copy.window, copy.state, unpaced)) as ordered:
-            if not copy.fits(ordered.summed.total):
-                return
-            header, merged = merged_list(copy, [ordered.page(ROWS_MAX)])
-            rows, lsn = [*merged], ordered.summed.lsn
+        shards = [shard for shard in (agent, *self._others) if shard is not None]
+        sorts = [_sorted(shard, space) for shard in shards]
+        if None in self._others or any(each.basis != basis_of(copy.window) for each in sorts):
+            return
+        if not copy.fits(sum(each.summed.total for each in sorts)):
+            return
+        header, merged = merged_list(copy, [each.members for each in sorts])
+        rows = [*merged]
         held, _ = lists.written(space, header, rows, copy.state.erased)
         if copy.window.definition.groups:
             self.problems += group_problems(agent, space, rows, self._seen)
-        if copy.window.definition.bands:
-            self._on_copy(space, held.hash, rows)
+        self._on_copy(space, held.hash, rows)
         self._tell("copied", space, held.hash)
 
         def release() -> None:
-            bans = agent.state.bans
-            if bans.hidden_sum(board) == copy.state.bans.hidden_sum(board):
-                self._run(MarkUnchanged(*held, lsn, bans))
-            window.copied = {copy.digest: Copied(held.hash, lsn)}
+            for shard, sort in zip(shards, sorts, strict=True):
+                bans = shard.state.bans
+                is_same = bans.hidden_sum(board) == copy.state.bans.hidden_sum(board)
+                if is_same and shard.closed != "failed":
+                    shard.run([MarkUnchanged(*held, sort.summed.lsn, bans)], self._its.now_ms)
+            window.copied = {copy.digest: Copied(held.hash, sorts[0].summed.lsn)}
 
         self._its.prepared += [partial(self._store, held, header, rows), release]
 

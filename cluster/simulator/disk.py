@@ -15,13 +15,16 @@ from dataclasses import dataclass, field, replace
 from agent.boards.erasures import Erasures
 from agent.boards.possible import is_possible
 from agent.crdt.cell import Key, MemberKey, Row, Value
+from agent.crdt.fingerprint import fingerprint
 from agent.crdt.slot import Kind
+from agent.crdt.space import is_own
 from agent.crdt.total import Total
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Reading
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State
+from agent.shards import shard_in, shard_of
 from agent.store.final_feed import FeedEntry
 from agent.store.final_list import Held
 from agent.store.identity import Identity
@@ -31,6 +34,7 @@ from cluster.simulator.file_steps import Files
 from cluster.simulator.memory_store import MemoryStore
 
 UNDO_MAX = 3
+SHARDED_KINDS = bytes.maketrans(b"oZ", b"wW")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +123,7 @@ class Disk(MemoryStore):
         """A backup or, without the lists, the snapshot for an agent that joins."""
         return self.image() if with_lists else replace(self.image(), lists={})
 
-    def restore(self, backup: Image, identity: Identity) -> None:
+    def restore(self, backup: Image, identity: Identity, former_ring: str = "") -> None:  # noqa: ARG002 -- see SqliteDisk
         """Begin with what a backup holds, of this agent or another, under a new identity."""
         token, old = self.token, backup.state
         self.put(replace(backup, lists={**self.lists, **backup.lists}))
@@ -136,8 +140,25 @@ class Disk(MemoryStore):
             retired_because=None,
             boot=NO_BOOT,
             caught_up=False,
+            shard=shard_in(identity.ring),
         )
         self.token, self.clean = token, False
+
+    def keep_shard(self, shard: int, shards: int) -> None:
+        """Keep one shard's part of a restored backup that has no keys, sketches or profiles."""
+        rows = self.rows()
+        self._rows, self._lsns, self._prints = {}, {}, {}
+        for lsn, row in rows:
+            is_final_mark = row.space == plain.MARKS and row.slot[:1] in b"dfoZwW"
+            is_mine = is_own(row.space) or shard_of(row.member, shards) == shard
+            if is_mine and not (is_final_mark and shard):
+                kind = row.slot[:1].translate(SHARDED_KINDS) if is_final_mark else row.slot[:1]
+                kept = row._replace(slot=kind + row.slot[1:])
+                self._rows[kept.key], self._lsns[kept.key] = kept, lsn
+                self._prints[kept.key] = fingerprint(kept)
+        owners = {key[:2] for key in self._rows}
+        self._totals = {owner: total for owner, total in self._totals.items() if owner in owners}
+        self.flush()
 
     def open(self, chance: int) -> None:  # noqa: ARG002 -- see SqliteDisk
         """A process begins: it flushes what the last one has left."""

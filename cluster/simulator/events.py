@@ -332,6 +332,26 @@ class Sketch:
     value: int
 
 
+@dataclass(frozen=True, slots=True)
+class ShardStep:
+    """An event of the theme `shards`.
+
+    act: a request to a region ("write", "ban", "lift", "erase", "override"), a "split" of its
+        shards, a round of background "work" in all regions, or a fault of some of its `shards` for
+        some `minutes`: they are "down", "isolate"d from other regions, "detach"ed from shard 0, or
+        "lag" because they read nothing from peers.
+    """
+
+    at: int
+    act: str
+    region: str
+    member: str = ""
+    number: int = 0
+    shards: tuple[int, ...] = ()
+    minutes: int = 0
+    chance: int = 0
+
+
 Event: TypeAlias = (
     Writes
     | Flush
@@ -355,6 +375,7 @@ Event: TypeAlias = (
     | Override
     | ReadFeed
     | Sketch
+    | ShardStep
 )
 
 
@@ -389,6 +410,11 @@ def told(event: Event) -> str:
             flush = ", its Redis flushed" if event.flush else ""
             silent = f", {sorted(event.silent)} do not answer" if event.silent else ""
             what = f"a{event.place}: {event.how}{flush}{silent}"
+        case ShardStep():
+            what = (
+                f"{event.region or 'all'}: {event.act} {event.member} {event.number or ''}".strip()
+            )
+            what += f" {[*event.shards]} for {event.minutes} min" if event.shards else ""
         case _:
             rest = ", ".join(
                 f"{field.name} {getattr(event, field.name)!r}"

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from agent.finals.changes import FinalChanges, Revision
+from agent.finals.shard_calls import Report
 from agent.finals.steps import PendingWindow, follow
 from agent.store.committer import Commit
 
@@ -22,6 +23,8 @@ class Certifying:
     purged: the erased names, by their ids, that were looked for in the rows of finals.
     followed: the windows whose sums have changed since somebody compared them.
     changes, feed_revision: of certificates, and up to where the feed has read them.
+    reports: in shard 0, the last ones of the other shards.
+    granted: in another shard, what shard 0 has let expire.
     """
 
     pending: dict[bytes, PendingWindow] = field(default_factory=dict)
@@ -32,6 +35,8 @@ class Certifying:
     followed: set[bytes] = field(default_factory=set)
     changes: FinalChanges = field(default_factory=FinalChanges)
     feed_revision: Revision | None = None
+    reports: list[Report] = field(default_factory=list)
+    granted: dict[bytes, str] = field(default_factory=dict)
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums and `changes`."""

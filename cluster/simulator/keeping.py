@@ -24,7 +24,7 @@ from agent.replica.entries import Write
 from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import look, passing_marks
+from agent.retention.due import SharedExpiry, look, passing_marks
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
@@ -35,12 +35,18 @@ COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
 ENTRY_KINDS = b"+-MLCKHFOPNQU"
 
 
-def keep(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:
-    """Do what is due at an agent."""
+def keep(
+    agent: SimulatedAgent,
+    cells_max: int,
+    now_ms: int,
+    seen: Counter[str],
+    shared: SharedExpiry | None = None,
+) -> None:
+    """Do what is due at an agent. `shared` is what the other shards allow to expire."""
     if not agent.takes_part:
         return
     agent.settle(now_ms)
-    due = due_marks(agent, now_ms)
+    due = due_marks(agent, now_ms, shared)
     for mark in due:
         seen[MARKED[mark.kind]] += 1
     operations: list[Operation] = [SetRetentionMarks(tuple(due))] if due else []
@@ -54,11 +60,13 @@ def keep(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str])
     _erasures(agent, now_ms, seen)
 
 
-def due_marks(agent: SimulatedAgent, now_ms: int) -> list[DueMark]:
+def due_marks(agent: SimulatedAgent, now_ms: int, shared: SharedExpiry | None) -> list[DueMark]:
     """The marks that an agent may set now: one that is not complete promises nothing."""
     state = agent.state
     snapshot = agent.disk.snapshot()
-    return list(look(snapshot, state, now_ms, (), promises=promises(state)).due_marks)
+    return list(
+        look(snapshot, state, now_ms, (), promises=promises(state), shared=shared).due_marks
+    )
 
 
 def promises(state: State) -> bool:

@@ -47,6 +47,8 @@ class Payouts:
         """Note which bands and places the rows of a new copy must have, by the board as it is."""
         placed = agent.state.catalog.placed(space)
         assert placed is not None
+        if not placed.definition.bands:
+            return
         ranks = {str(number): row.rank for number, row in enumerate(rows)}
         groups = {str(number): row.groups or {} for number, row in enumerate(rows)}
         expected = expected_rewards(msgspec.to_builtins(placed.definition), ranks, groups)

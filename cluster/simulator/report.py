@@ -14,6 +14,7 @@ from cluster.simulator.events import Event, told
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.rules import WithoutRules, patched
 from cluster.simulator.script import Settings, script_of, settings_of
+from cluster.simulator.shards.world import ShardedWorld
 from cluster.simulator.sqlite_disk import sqlite_disks
 from cluster.simulator.world import World
 
@@ -94,32 +95,45 @@ def simulate(
         exchanges=world.exchanges,
         agents=settings.agents,
         command=command,
-        writes=sum(len(cell.values) for cell in world.history.cells.values()),
+        writes=world.writes,
         theme=settings.theme,
         trace=tuple(world.trace),
         script=tuple(told(event) for event in script) if world.problems and shrink else (),
     )
 
 
-def play(settings: Settings, script: Sequence[Event], *, trace: bool = False) -> World:
+def play(
+    settings: Settings, script: Sequence[Event], *, trace: bool = False
+) -> World | ShardedWorld:
     """Play a script and heal; an exception of the product is a problem."""
     agent_type = WithoutRules if settings.omit else SimulatedAgent
     with patched(settings.omit), ExitStack() as stack:
         make_disk: MakeDisk = partial(agent_type.store_type, omit=settings.omit)
         if settings.sqlite:
             make_disk = stack.enter_context(sqlite_disks())
-        world = World(settings, agent_type, make_disk, trace=trace)
+        world = (
+            ShardedWorld(settings, make_disk, trace=trace)
+            if settings.theme == "shards"
+            else World(settings, agent_type, make_disk, trace=trace)
+        )
         try:
-            if settings.acquainted:
-                Ending(world).acquaint()
-            world.run(script)
-            if not world.problems:
-                Ending(world).heal()
+            if isinstance(world, ShardedWorld):
+                world.play(script)
+            else:
+                _play_and_heal(world, script)
         except Exception as error:  # noqa: BLE001 -- the finding must carry the seed that leads to it
             where = traceback.extract_tb(error.__traceback__)[-1]
             place = f"{where.name}, {where.filename.rsplit('/', 1)[-1]}:{where.lineno}"
             world.problems.append(f"{error!r} in {place}")
     return world
+
+
+def _play_and_heal(world: World, script: Sequence[Event]) -> None:
+    if world.settings.acquainted:
+        Ending(world).acquaint()
+    world.run(script)
+    if not world.problems:
+        Ending(world).heal()
 
 
 def shortest(settings: Settings, script: Sequence[Event]) -> list[Event]:

@@ -13,7 +13,7 @@ from random import Random
 from agent.boards.definition import Definition
 from agent.replica.exchange import ChunkLimits
 from cluster.simulator import events as ev
-from cluster.simulator import group_events, profile_events, reward_events
+from cluster.simulator import group_events, profile_events, reward_events, shard_events
 from cluster.simulator.entries import Entries
 from cluster.simulator.events import HOUR_MS, START_MS, Event
 from cluster.simulator.themes import (
@@ -111,6 +111,8 @@ def settings_of(
     if about in KEPT_THEMES:  # many rows: a chunk of one would never bring them all
         limits = replace(limits, rows_max=limits.rows_max * 3, scanned_max=limits.scanned_max * 4)
         limits = replace(limits, bytes_max=max(limits.bytes_max, 300))
+    if about == "shards":
+        count = len(shard_events.REGIONS)
     if about in ("identity", "members"):
         ring = False
     if about in FINAL_THEMES:
@@ -139,6 +141,8 @@ def settings_of(
 
 def script_of(settings: Settings) -> list[Event]:
     """The script of a run, in the order of its times."""
+    if settings.theme == "shards":
+        return shard_events.script_of(settings.seed, settings.steps)
     events = _Script(settings).draw()
     if settings.keeps and group_events.has_groups(settings.seed):
         events = group_events.with_groups(settings.seed, events)

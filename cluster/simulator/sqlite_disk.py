@@ -33,13 +33,14 @@ from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
+from agent.store import split
 from agent.store.backup import adopt, write_backup
 from agent.store.final_list import Held, unpaced
 from agent.store.finals import possibly_late
 from agent.store.identity import Identity, Life
 from agent.store.list_folder import list_files
 from agent.store.lock import DATABASE
-from agent.store.schema import open_flusher, open_reader
+from agent.store.schema import open_flusher, open_reader, open_writer
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, read_token, write_token
@@ -175,15 +176,24 @@ class SqliteDisk(Disk):
         path.unlink()
         return replace(super().backup(with_lists=with_lists), files={BACKUP: data})
 
-    def restore(self, backup: Image, identity: Identity) -> None:
+    def restore(self, backup: Image, identity: Identity, former_ring: str = "") -> None:
         """Make the file of a backup, in the place of this one."""
         files = self.image().files
         super().restore(replace(backup, files={**files, **backup.files}), identity)
         path = self._folder / BACKUP
-        moved_to = adopt(path, self._path, lambda _newest: identity).moved_to
+        moved_to = adopt(
+            path, self._path, lambda _newest: identity, former_ring=former_ring
+        ).moved_to
         path.unlink()
         if moved_to is not None:
             moved_to.unlink()
+
+    def keep_shard(self, shard: int, shards: int) -> None:
+        """Keep one shard's part of a restored backup; the next `open` compares the result."""
+        super().keep_shard(shard, shards)
+        with closing(open_writer(self._path)) as db:
+            split.keep_shard(db, shard, shards)
+        self._files = {}
 
     def note(self, token: Token) -> None:
         """Write the identity token."""
@@ -262,7 +272,9 @@ class SqliteDisk(Disk):
         """Store a list."""
         super().add_list(held, database)
         content, erased = lists.content_of(database), self._state.erased
-        self._writing().lists.add(held.space, *content, lambda: erased, unpaced, held)
+        self._writing().lists.add(
+            held.space, *content, lambda: erased, unpaced, members=held.members, expected=held.hash
+        )
 
     def keep_lists(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete a window's other lists."""

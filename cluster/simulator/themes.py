@@ -39,8 +39,12 @@ THEMES = (
     "corrections",
     "formats",
     "reuse",
+    "shards",
 )
-"""What a run is mostly about. Every theme has writes, exchanges, crashes and restarts."""
+"""What a run is mostly about. Every theme has writes, exchanges, crashes and restarts.
+
+`shards` has a world of its own, in the package of that name.
+"""
 
 # By theme: how often each fault is drawn, beside 34 writes and 50 exchanges.
 WEIGHTS: dict[str, dict[str, int]] = {

@@ -104,6 +104,11 @@ class World:
             place.disk = self.faults.new_disk(place, r.getrandbits(62))
             self.faults.boot(place, r.getrandbits(62))
 
+    @property
+    def writes(self) -> int:
+        """How many writes were committed."""
+        return sum(len(cell.values) for cell in self.history.cells.values())
+
     def run(self, script: Sequence[Event]) -> None:
         """Play a script to its end, with all that is then still in flight."""
         for event in script:
@@ -121,6 +126,7 @@ class World:
         return lambda: self._play(event)
 
     def _play(self, event: Event) -> None:
+        assert not isinstance(event, ev.ShardStep)
         if not isinstance(event, ev.Exchange):
             self._say(told(event)[13:].strip())
         if isinstance(event, ev.Partition):

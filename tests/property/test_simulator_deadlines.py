@@ -15,7 +15,7 @@ def test_split_votes_end_with_one_certificate():
 
 
 def test_proposal_by_a_minority_is_noticed(monkeypatch):
-    def without_the_others(final, space, state, now_ms, _unreachable):
+    def without_the_others(final, space, state, now_ms, *_):
         others = tuple(state.ring.names()[1:])
         due = deadline.with_deadline(final, space, state, now_ms, others[:1])
         return replace(due, absent=others) if due.absent else due

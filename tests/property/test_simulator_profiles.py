@@ -4,9 +4,8 @@ from collections import Counter
 from unittest import mock
 
 from agent.crdt import profile
-from cluster.simulator import simulate
 from cluster.simulator.profile_events import THEME
-from tests.property.test_simulator_workloads import assert_detected, seeds_of
+from tests.property.test_simulator_workloads import assert_detected, reports_of
 
 OUTCOMES = {
     "profile set",
@@ -19,10 +18,9 @@ OUTCOMES = {
 }
 
 
-def test_ci_seeds_include_every_outcome():
+def test_seeds_include_every_outcome():
     seen = Counter()
-    for seed in seeds_of(THEME):
-        report = simulate(seed)
+    for report in reports_of(THEME):
         assert not report.problems
         seen.update(report.faults)
         if seen.keys() >= OUTCOMES:

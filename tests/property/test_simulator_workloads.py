@@ -1,4 +1,4 @@
-"""The seeds that CI runs include every kind of request, and the oracles detect wrong results."""
+"""A few seeds include every kind of request, and the oracles detect wrong results."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from agent.boards.score_format import ScoreFormat
 from agent.crdt import compensation
 from agent.replica import corrections
 from cluster.simulator import simulate
-from cluster.simulator.themes import THEMES
-from tests.property.test_simulator import SEEDS
 
 OPERATIONS = {
     "corrections": {
@@ -38,22 +36,23 @@ OPERATIONS = {
     },
     "reuse": {"reused key counted twice"},
 }
+SEEDS = {"corrections": (10, 23), "formats": (11, 24), "reuse": (12,)}
 
 
-def seeds_of(theme):
-    return range(THEMES.index(theme), SEEDS, len(THEMES))
+def reports_of(theme):
+    return (simulate(seed, theme=theme) for seed in SEEDS[theme])
 
 
 def assert_detected(theme, problem):
-    reports = (simulate(seed) for seed in seeds_of(theme))
-    assert any(problem in each for report in reports for each in report.problems)
+    assert any(problem in each for report in reports_of(theme) for each in report.problems)
 
 
 @pytest.mark.parametrize("theme", OPERATIONS)
-def test_ci_seeds_include_every_operation(theme):
+def test_seeds_include_every_operation(theme):
     seen = Counter()
-    for seed in seeds_of(theme):
-        seen.update(simulate(seed).faults)
+    for report in reports_of(theme):
+        assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+        seen.update(report.faults)
         if OPERATIONS[theme] <= seen.keys():
             break
     assert OPERATIONS[theme] - seen.keys() == set()

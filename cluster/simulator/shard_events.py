@@ -1,0 +1,95 @@
+"""Draws the layout and the events of a sharded run from its seed."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import NamedTuple
+
+from agent.boards.definition import Definition
+from agent.boards.windows.spec import WindowSpec
+from cluster.simulator.events import START_MS, Event, ShardStep
+
+BOARD = "cup"
+REGIONS = ("a", "b", "c")
+SHARDS_MAX = 4
+MEMBERS = tuple(f"m{number}" for number in range(8))  # two in each of four shards
+MODERATED = MEMBERS[:3]
+MINUTE_MS = 60_000
+DEADLINE_MS = 5 * MINUTE_MS
+FAULTS = ("down", "isolate", "lag", "detach")
+WEIGHTS = {
+    "work": 100,
+    "write": 30,
+    "override": 5,
+    "isolate": 5,
+    "down": 3,
+    "lag": 2,
+    "detach": 2,
+    "ban": 2,
+    "lift": 1,
+    "erase": 2,
+}
+
+
+class Layout(NamedTuple):
+    """The ring at the start. `spread`: the regions where a second agent runs the odd shards."""
+
+    shards: int
+    spread: frozenset[str]
+    definition: Definition
+
+
+def layout_of(seed: int) -> Layout:
+    """The layout of a seed."""
+    r = Random(f"layout {seed}")
+    window = WindowSpec("hour", grace="0s", keep="30m", certify_after=r.choice((None, "5m")))
+    definition = Definition(
+        rule=r.choice(("sum", "best")),
+        order=r.choice(("high", "low")),
+        ties=r.choice(("member", "shared")),
+        windows=(window,),
+    )
+    spread = frozenset(region for region in REGIONS if r.random() < 0.3)
+    return Layout(r.choice((1, 2, 2, 4)), spread, definition)
+
+
+def script_of(seed: int, steps: int) -> list[Event]:
+    """The events of a seed, over about three hours."""
+    r, at = Random(f"shards {seed}"), START_MS
+    events: list[Event] = []
+    unsplit: list[str] = []
+    for _ in range(steps):
+        at += r.randint(1, 150_000)
+        if not unsplit and r.random() < 0.01:
+            unsplit = r.sample(REGIONS, len(REGIONS))
+        if unsplit and r.random() < 0.3:
+            events.append(ShardStep(at, "split", unsplit.pop(), chance=r.getrandbits(32)))
+        else:
+            events.append(step := _step(r, at))
+            if step.act == "isolate" and step.minutes and r.random() < 0.5:
+                events += _overrides_during(r, step)
+    return sorted(events, key=lambda event: event.at)
+
+
+def _overrides_during(r: Random, partition: ShardStep) -> list[ShardStep]:
+    """Overrides on both sides of a partition, which conflicts need."""
+    regions = partition.region, r.choice(REGIONS)
+    times = (partition.at + r.randrange(partition.minutes * MINUTE_MS) for _ in regions)
+    return [
+        ShardStep(at, "override", region, chance=r.getrandbits(32))
+        for at, region in zip(times, regions, strict=True)
+    ]
+
+
+def _step(r: Random, at: int) -> ShardStep:
+    (act,) = r.choices([*WEIGHTS], [*WEIGHTS.values()])
+    region, chance = r.choice(REGIONS), r.getrandbits(32)
+    if act in FAULTS:
+        shards = range(SHARDS_MAX) if r.random() < 0.5 else [r.randrange(r.choice((2, 4)))]
+        minutes = r.choice((0, 10, 30, 70))
+        return ShardStep(at, act, region, shards=tuple(shards), minutes=minutes, chance=chance)
+    if act == "write":
+        return ShardStep(at, act, region, r.choice(MEMBERS), r.randint(1, 3))
+    if act in ("work", "override"):
+        return ShardStep(at, act, "" if act == "work" else region, chance=chance)
+    return ShardStep(at, act, region, r.choice(MODERATED), chance=chance)

@@ -1,0 +1,187 @@
+"""The processes of a sharded ring: their links, replication, restarts and splits."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from random import Random
+
+from agent.crdt import incarnation
+from agent.replica import exchange
+from agent.replica.exchange import ChunkLimits
+from agent.replica.received import Merge
+from agent.replica.ring_changes import Announce, CaughtUp
+from agent.shards import name_of_shard
+from agent.store.identity import Identity
+from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.disk import Disk
+from cluster.simulator.events import START_MS, ShardStep
+from cluster.simulator.faults import MakeDisk
+from cluster.simulator.script import Settings
+from cluster.simulator.shard_events import MINUTE_MS, REGIONS, SHARDS_MAX, Layout
+
+RING = "sim"
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    """One shard of one region. `agent` is None while it is down."""
+
+    region: str
+    shard: int
+    disk: Disk
+    agent: SimulatedAgent | None = None
+
+    @property
+    def name(self) -> str:
+        """The name of the agent that runs it."""
+        return self.disk.identity.agent
+
+    def __str__(self) -> str:
+        return f"shard {self.shard} of {self.name}"
+
+
+class ShardedRing:
+    """All nodes, by region and shard, and the faults that affect them now."""
+
+    def __init__(
+        self, settings: Settings, layout: Layout, make_disk: MakeDisk, seen: Counter[str]
+    ) -> None:
+        self._settings, self._make_disk, self._seen = settings, make_disk, seen
+        self._random = Random(f"agents {settings.seed}")
+        self._faults: list[ShardStep] = []
+        self.now_ms = START_MS
+        self.exchanges = 0
+        self.regions: dict[str, list[Node]] = {}
+        for region in REGIONS:
+            names = (region, f"{region}2" if region in layout.spread else region)
+            self.regions[region] = [
+                self._new_node(region, names[shard % 2], shard, layout.shards)
+                for shard in range(layout.shards)
+            ]
+        self.advance(START_MS)
+
+    def __iter__(self) -> Iterator[Node]:
+        return (node for nodes in self.regions.values() for node in nodes)
+
+    def _new_node(self, region: str, name: str, shard: int, shards: int) -> Node:
+        inc = incarnation.new_incarnation(
+            self.now_ms, self._random.getrandbits(incarnation.RANDOM_BITS), self._newest_inc()
+        )
+        ring = RING if shards == 1 else name_of_shard(RING, shard, shards)
+        identity = Identity(ring, name, region, inc, self._random.getrandbits(62) + 1)
+        return Node(region, shard, self._make_disk(identity, f"{name} {ring}"))
+
+    def _newest_inc(self) -> int:
+        return max((node.disk.identity.inc for node in self), default=0)
+
+    # --- faults ----------------------------------------------------------------------------
+
+    def begin_fault(self, fault: ShardStep) -> None:
+        """Apply a fault for its duration. One of no duration lasts until the next event."""
+        self._faults.append(fault)
+        self.advance(self.now_ms)
+
+    def heal(self) -> None:
+        """End all faults, and finish a split."""
+        self._faults = []
+        shards = max(map(len, self.regions.values()))
+        for region in REGIONS:
+            if len(self.regions[region]) < shards:
+                self.split(region)
+        self.advance(self.now_ms)
+
+    def has(self, fault: str, node: Node) -> bool:
+        """Whether a kind of fault affects a node."""
+        return any(
+            (each.act, each.region) == (fault, node.region) and node.shard in each.shards
+            for each in self._faults
+        )
+
+    def advance(self, now_ms: int) -> None:
+        """Set the time, and stop or start the processes accordingly."""
+        self.now_ms = now_ms
+        self._faults = [f for f in self._faults if f.at + f.minutes * MINUTE_MS >= now_ms]
+        for node in self:
+            is_down = self.has("down", node)
+            if is_down and node.agent is not None:
+                node.disk.died(self._random.getrandbits(32))
+                node.agent.closed, node.agent = "failed", None
+                self._seen["shard crashed"] += 1
+            elif not is_down and node.agent is None:
+                self._start(node)
+
+    def _start(self, node: Node) -> None:
+        chance = self._random.getrandbits(62) + 1
+        node.disk.open(chance)
+        node.disk.begin(chance)
+        node.disk.begun()
+        place = REGIONS.index(node.region)
+        node.agent = SimulatedAgent(node.name, place, node.disk, self._settings, chance, self._seen)
+        node.agent.run([Announce(node.region, f"sim://{node.name}")], self.now_ms)
+
+    def split(self, region: str) -> None:
+        """Double a region's shards, unless it would get two splits ahead or some are down."""
+        parents = self.regions[region]
+        count = len(parents)
+        if count == SHARDS_MAX or count > min(map(len, self.regions.values())):
+            return
+        self.advance(self.now_ms)
+        if any(parent.agent is None for parent in parents):
+            return
+        children = []
+        for shard in range(2 * count):
+            parent = parents[shard % count]
+            child = self._new_node(region, parent.name, shard, 2 * count)
+            backup = parent.disk.backup(with_lists=not shard)
+            child.disk.restore(backup, child.disk.identity, parent.disk.identity.ring)
+            child.disk.keep_shard(shard, 2 * count)
+            children.append(child)
+        self.regions[region] = children
+        self._seen[f"split into {2 * count} shards"] += 1
+        self._seen["split with final standings"] += bool(children[0].disk.lists)
+        self.advance(self.now_ms)
+
+    # --- links -----------------------------------------------------------------------------
+
+    def peers(self, node: Node) -> list[Node]:
+        """The same shard in the other regions, where a node can reach it."""
+        if self.has("isolate", node):
+            return []
+        count = len(self.regions[node.region])
+        same = (nodes[node.shard] for nodes in self.regions.values() if len(nodes) == count)
+        return [
+            peer
+            for peer in same
+            if peer is not node and peer.agent is not None and not self.has("isolate", peer)
+        ]
+
+    def unreachable(self, node: Node) -> set[str]:
+        """The agents of a node's ring that it cannot reach."""
+        reached = {node.name, *(peer.name for peer in self.peers(node))}
+        return {*node.disk.state().ring.names()} - reached
+
+    def others(self, region: str) -> list[Node | None]:
+        """The shards after shard 0; None for each that shard 0 cannot call."""
+        nodes = self.regions[region][1:]
+        return [None if node.agent is None or self.has("detach", node) else node for node in nodes]
+
+    def pull(self, node: Node, peer: Node, limits: ChunkLimits) -> None:
+        """Let a node read the next chunk of a peer's log."""
+        agent, theirs = node.agent, peer.disk.state()
+        reading = node.disk.state().cursors.get(theirs.log)
+        start = 0 if reading is None else reading.lsn
+        if agent is None or self.has("lag", node):
+            self._seen["shard lagged"] += agent is not None and start < theirs.lsn
+            return
+        if start < theirs.lsn:
+            snapshot = peer.disk.snapshot()
+            chunk = exchange.build_chunk(snapshot, theirs.log, start, agent.state.vv, {}, limits)
+            agent.run([Merge(peer.name, chunk, snapshot.vv)], self.now_ms)
+            self.exchanges += 1
+            if not chunk.head:
+                return
+        agent.heads.add(peer.name)
+        if agent.state.has_caught_up(agent.heads, founds_ring=False):
+            agent.run([CaughtUp()], self.now_ms)

@@ -1,0 +1,178 @@
+"""Served final standings never change on a sharded ring, and the simulator detects faults."""
+
+from collections import Counter
+from dataclasses import replace
+from itertools import chain, count
+
+import pytest
+
+from agent.boards.finals import Final
+from agent.finals.expiry import shared_expiry
+from agent.finals.standings import merged_list
+from agent.store import split
+from cluster.simulator import certifying, simulate
+from cluster.simulator.events import START_MS, ShardStep
+from cluster.simulator.report import play
+from cluster.simulator.script import settings_of
+from cluster.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
+from cluster.simulator.shards import region
+from cluster.simulator.shards.ring import ShardedRing
+
+SEEDS = (0, 3, 28)
+SITUATIONS = {
+    "ban done",
+    "came after a final",
+    "certified with shards = 1",
+    "certified with shards = 2",
+    "certified with shards = 4",
+    "conflict ended by a revision",
+    "conflict shown",
+    "empty shard",
+    "excluded agent returned",
+    "member hidden from a list",
+    "name taken out of a final",
+    "override",
+    "override of a final",
+    "second agent of a region excluded",
+    "shard crashed",
+    "shard lagged",
+    "shards certified by deadline",
+    "shards certified by override",
+    "shards certified unanimously",
+    "split into 2 shards",
+    "split into 4 shards",
+    "split with final standings",
+    "window expired",
+    "window waits for an unknown shard",
+}
+
+
+def step(minute, act, region_name="", *fields, **named):
+    return ShardStep(START_MS + minute * MINUTE_MS, act, region_name, *fields, **named)
+
+
+def work(minute):
+    return [step(minute, "work", chance=chance) for chance in range(24)]
+
+
+def run(script, shards=2, *, sqlite=False):
+    """Play a script on a ring with a deadline. The first window closes at minute 60."""
+    seed = next(
+        seed
+        for seed in count()
+        if layout_of(seed)[:2] == (shards, frozenset())
+        and layout_of(seed).definition.windows[0].certify_after
+    )
+    return play(replace(settings_of(seed, 1, theme="shards"), sqlite=sqlite), script)
+
+
+# Even members are in shard 1 of 2.
+WRITES = [step(1, "write", REGIONS[n % 3], f"m{n}", 1 + n % 3) for n in range(6)]
+SHARD_DOWN = [
+    *WRITES,
+    *(step(2, "down", name, shards=(1,), minutes=70) for name in REGIONS),
+    *work(61),
+]
+DETACHED_BEYOND_KEEP = [
+    WRITES[0],
+    step(2, "detach", "c", shards=(1,), minutes=120),
+    *work(61),
+    *work(100),
+]
+ISOLATED_OVERRIDE = [
+    *WRITES,
+    step(2, "isolate", "c", shards=(0, 1), minutes=70),
+    *work(66),
+    step(67, "override", "c"),
+    *work(68),
+]
+SPLIT = [
+    *WRITES,
+    *work(61),
+    step(62, "split", "a"),
+    step(63, "erase", "b", "m2"),
+    step(64, "split", "b"),
+]
+
+
+def test_seeds_pass_and_include_every_situation():
+    seen = Counter()
+    for seed in SEEDS:
+        report = simulate(seed, theme="shards")
+        assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+        seen.update(report.faults)
+    assert SITUATIONS - seen.keys() == set()
+
+
+def test_unfinished_revision_elsewhere_does_not_hide_a_conflict():
+    """a's override knows version 0 and has the same number, but c's list was made without it."""
+    world = run(
+        [
+            *ISOLATED_OVERRIDE,
+            step(69, "override", "a"),
+            step(69, "lag", "b", shards=(0,), minutes=10),
+            *work(73),
+        ]
+    )
+    assert not world.problems
+    assert world.seen["conflict ended by a revision"]
+
+
+def without_unknown_shards(ring, name, others=ShardedRing.others):
+    return [node for node in others(ring, name) if node is not None]
+
+
+def unlimited_in_other_shards(agent, expiry_of=region.expiry_of):
+    expiry = expiry_of(agent)
+    return (
+        expiry._replace(limits=dict.fromkeys(expiry.limits, "~")) if agent.state.shard else expiry
+    )
+
+
+def without_other_windows(*arguments):
+    return shared_expiry(*arguments)._replace(windows=())
+
+
+def concatenated(copy, shards):
+    return merged_list(copy, [chain(*shards)])
+
+
+FAULTS = {
+    "unknown shard is empty": (
+        (ShardedRing, "others", without_unknown_shards),
+        SHARD_DOWN,
+        "the score None",
+    ),
+    "shard expires on its own": (
+        (region, "expiry_of", unlimited_in_other_shards),
+        DETACHED_BEYOND_KEEP,
+        "expires before shard 0",
+    ),
+    "shard 0 expires what it has no cells of": (
+        (region, "shared_expiry", without_other_windows),
+        DETACHED_BEYOND_KEEP,
+        "expires before all regions have certified",
+    ),
+    "override replaces lists that it never saw": (
+        (Final, "known", None),
+        ISOLATED_OVERRIDE,
+        "replaces a list that it did not know",
+    ),
+    "shards are not merged": ((certifying, "merged_list", concatenated), WRITES, "is ranked"),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_fault_is_detected(monkeypatch, fault):
+    patch, script, problem = FAULTS[fault]
+    assert not run(script).problems
+    monkeypatch.setattr(*patch)
+    assert problem in str(run(script).problems)
+
+
+def test_split_of_real_files_keeps_every_version(monkeypatch):
+    world = run(SPLIT, shards=1, sqlite=True)
+    assert not world.problems
+    assert world.seen["split with final standings"] == len(REGIONS)
+    monkeypatch.setattr(split, "SHARDED_KINDS", {})
+    assert "version 0 has disappeared" in str(run(SPLIT, shards=1, sqlite=True).problems)
