@@ -17,7 +17,7 @@ from agent.crdt.space import NO_SHAPE, Space, encode_space
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
-from agent.finals.steps import waits
+from agent.finals.steps import gets_final, waits
 from agent.replica.state import State
 from agent.service.dispatch import Request
 from agent.service.services import Services
@@ -157,6 +157,8 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
         if located is None:
             return None
         space, final = located
+        if not gets_final(space, snapshot.state):
+            final = final.ended()
         empty = space not in snapshot.spaces_of(space)
         return RequestedFinal(board, generation, window, space, placed, final, empty)
 

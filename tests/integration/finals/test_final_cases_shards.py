@@ -120,12 +120,16 @@ async def test_expiry_waits_for_a_revision_in_an_empty_shard(finals, empty):
     await finals.final("b", board, day, version=1)
     await finals.final("a", witness, day)
     await settled(finals.ring)
-    async with finals.parted("b"):
-        assert (await finals.certify("a", board, day, revise=True))[0] == 200
-        await finals.next_day(4)
-        await eventually(lambda: not finals.cells_in("a", witness, day), poll_s=POLL_S)
+    await finals.ring.stop("b")  # the revision waits for it
+    assert (await finals.certify("a", board, day, revise=True))[0] == 200
+    await finals.next_day(4)
+    await eventually(lambda: not finals.cells_in("a", witness, day), poll_s=POLL_S)
+    assert finals.cells_in("a", board, day)
+    await finals.ring.start("b")
     for name in ("a", "b"):
         assert rows(await finals.final(name, board, day, version=2)) == expected
+    await finals.set_clock(finals.now)
+    await eventually(lambda: not finals.cells_in("a", board, day), poll_s=POLL_S)
 
 
 async def test_conflict_stays_until_its_revision_exists(finals):
