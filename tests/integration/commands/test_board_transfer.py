@@ -658,7 +658,7 @@ async def test_final_standings_export_and_never_change(regions, cli, file, tmp_p
     assert [row["divisions.league"] for row in await certified_groups()] == [division] * 3
 
     header, *rows, trailer = map(json.loads, signed.read_text().splitlines())
-    rows.sort(key=lambda row: row["shard"])
-    lines = [header, *(row | {"row": n, "rank": n + 1} for n, row in enumerate(rows)), trailer]
+    places = [{"row": n, "rank": n + 1, "shard_rank": n + 1} for n in range(len(rows))]
+    lines = [header, *(row | place for row, place in zip(rows[::-1], places, strict=True)), trailer]
     signed.write_text("".join(json.dumps(line, separators=(",", ":")) + "\n" for line in lines))
-    assert "rank order" in await Cli().fails("final", "verify", signed)
+    assert "not match" in await Cli().fails("final", "verify", signed)
