@@ -291,9 +291,12 @@ class Final:
         }
         if not later or any(each.known is None for each in later.values()):
             return True  # not replicated yet, or written by an older version
+        own = [each for each in later.values() if each.version == newest.version]
+        prefix = other.hash[:KNOWN_BYTES].hex()
+        if own and all(prefix in str(each.known) for each in own):
+            return True
         # A concurrent override by an excluded agent is not the one that was certified.
-        own = (each.without for each in later.values() if each.version == newest.version)
-        excluded, prefix = set[str]().union(*own), other.hash[:KNOWN_BYTES].hex()
+        excluded = {name for each in own for name in each.without}
         if any(prefix in str(each.known) and by not in excluded for (_, by), each in later.items()):
             return True
         signers = {

@@ -118,6 +118,22 @@ def test_unfinished_revision_elsewhere_does_not_hide_a_conflict():
     assert world.seen["conflict ended by a revision"]
 
 
+def test_revision_ends_a_conflict_although_a_concurrent_one_excludes_its_agent():
+    """Both operators saw both lists, and only c's revision is certified."""
+    script = [
+        *ISOLATED_OVERRIDE,
+        *work(73),
+        step(74, "isolate", "c", shards=(0, 1), minutes=5),
+        step(74, "lag", "b", shards=(0,), minutes=10),
+        step(75, "override", "a"),
+        step(75, "override", "c"),
+        *work(76),
+    ]
+    world = run(script)
+    assert not world.problems
+    assert world.seen["conflict ended by a revision"] == len(REGIONS)
+
+
 def without_unknown_shards(ring, name, others=ShardedRing.others):
     return [node for node in others(ring, name) if node is not None]
 
