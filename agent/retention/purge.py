@@ -16,12 +16,11 @@ from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
 from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
-from agent.boards.possible import ASIDE
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import is_row
-from agent.crdt.group import DIVISIONS_MEMBER, GROUP_KINDS
+from agent.crdt.group import DIVISIONS_MEMBER
 from agent.crdt.sketch import SKETCH_MEMBER
-from agent.crdt.slot import Kind
+from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
 from agent.crdt.space import ERASED_SPACE, is_own
 from agent.limits import SLOT_BYTES_MAX
 from agent.store.list_folder import ListFolder
@@ -34,6 +33,10 @@ SPACES_MAX = 1_000  # searched in one step
 LISTS_STEP_S = 0.02
 _LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
 _START = (b"", b"")
+# Kinds that only rules without stored actors write. Any other, such as a group, reveals no rule.
+_WITHOUT_ACTORS = (TALLIED_KINDS - {Kind.FLAG}).union(
+    KINDS_OF_KEY, (Kind.BEST, Kind.LATEST, Kind.OVERLAY, Kind.SINCE_CORRECTION)
+)
 
 
 class PurgeStep(NamedTuple):
@@ -138,8 +141,8 @@ class Purge:
             first = snapshot.stored_after(space, (DIVISIONS_MEMBER, b"\xff"), None, 1)
         if not first or is_own(space):
             return False
-        row = first[0].row  # a group without a score does not reveal the rule
-        return row.member == SKETCH_MEMBER or row.slot[0] in (Kind.FLAG, ASIDE, *GROUP_KINDS)
+        row = first[0].row
+        return row.member == SKETCH_MEMBER or row.slot[0] not in _WITHOUT_ACTORS
 
     def _read_old_chunk(self, snapshot: SqliteSnapshot, rowid: int) -> PurgeStep:
         chunk = old_chunk_after(snapshot.connection, rowid)

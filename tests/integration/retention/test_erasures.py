@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.boards.definition import Definition, check
 from agent.boards.erasures import PURGED, confirmation_cell
+from agent.boards.groupings import Grouping
 from agent.boards.rules.base import Group
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind, slot_of_replica
@@ -88,7 +89,11 @@ async def _let_it_be_known(ring: Ring) -> None:
     a = ring.agents["a"]
     await a.do(Define("likes", check(Definition(rule="distinct"))))
     await a.do(Define("hot", check(Definition(rule="trend"))))
+    await a.do(Define("grouped", check(Definition(rule="distinct", groups=(Grouping("clan"),)))))
     await same_state(ring)
+    # The window's first member has recent keys, but no flag.
+    unliked = Entry("a", actor="x", present=False, key="k", groups={"clan": "red"})
+    await a.do(Write((Group("grouped", [unliked, Entry("b", actor=ERASED)], range(2)),)))
     for name in NAMES:
         agent = ring.agents[name]
         await agent.do(entry(ERASED, f"key-{name}"))
