@@ -10,7 +10,7 @@ from agent.crdt.cell import Value
 from agent.crdt.total import total_of
 from agent.errors import Malformed, MemberErased
 from agent.replica.corrections import write_marker
-from agent.replica.features import DISCOUNTS
+from agent.replica.features import DISCOUNTS, KEY_HISTORY
 from agent.replica.join import Join
 from agent.replica.operation import Discounted, Operation
 from agent.replica.write_batch import WriteBatch
@@ -48,6 +48,7 @@ class Discount(Operation):
         if batch.erased(self.member):
             raise MemberErased
         state.ring.require(DISCOUNTS)  # older agents would subtract overlapping entries twice
+        state.ring.require(KEY_HISTORY)  # or misjudge the overlap with old duplicates
         outcome = Discounted({}, [])
         for space in self.spaces:
             placed, owner = state.catalog.placed(space), (space, self.member)

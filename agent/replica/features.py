@@ -25,6 +25,7 @@ PROFILES = "profiles"  # the space `~profiles`: its erasure, its split and its l
 ADD_RANGE = "add_range"  # the board option `add`
 SCHEDULES = "schedules"  # seasons with `every`
 ONE_LIST = "one_list"  # shard 0 certifies one list for all shards, and decides when windows expire
+KEY_HISTORY = "key_history"  # the cells of recent keys, and of archived duplicates
 
 FEATURES = frozenset(
     {
@@ -46,5 +47,6 @@ FEATURES = frozenset(
         ADD_RANGE,
         SCHEDULES,
         ONE_LIST,
+        KEY_HISTORY,
     }
 )

@@ -13,10 +13,12 @@ from msgspec.structs import replace
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Cells, Effect, Group, Writer
-from agent.crdt import recent_keys
+from agent.crdt import body, recent_keys
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
 from agent.entry import Entry, given_time
+from agent.errors import Refused
+from agent.limits import DATA_BYTES_MAX
 
 _STORED_KEYS = frozenset({Kind.COMPENSATION, Kind.RESULT})
 
@@ -25,7 +27,7 @@ def recent_key_cells(board: Board, entry: Entry, writer: Writer) -> Iterator[Key
     """The cells that remember an entry; none if it needs no remembering."""
     if entry.key is None or not entry.groups or given_time(entry) is not None:
         return
-    if board.scoring.kinds.isdisjoint(_STORED_KEYS):
+    if writer.remembers_keys and board.scoring.kinds.isdisjoint(_STORED_KEYS):
         member = entry.member.encode("utf-8", "replace")
         for route in writer.routing(board).at(writer.now_ms).open:
             yield route.space, member, recent_keys.SLOT
@@ -45,7 +47,10 @@ class UndatedRetries:
         for place, entry in enumerate(entries):
             if entry.key is None or not (keys := [*recent_key_cells(board, entry, writer)]):
                 continue
-            fingerprint = _fingerprint(entry)
+            try:
+                fingerprint = _fingerprint(entry)
+            except Refused:  # invalid data, which the board's rule reports
+                continue
             times = [recent_keys.time_of(cells.value(key), fingerprint) for key in keys]
             if known := [at_ms for at_ms in times if at_ms is not None]:
                 entries[place] = replace(entry, at=min(*known, writer.now_ms))
@@ -69,4 +74,5 @@ def _fingerprint(entry: Entry) -> bytes:
     score = sorted(entry.score.items()) if isinstance(entry.score, dict) else entry.score
     groups = sorted((entry.groups or {}).items())
     text = ascii((entry.member, entry.key, str(score), entry.actor, entry.present, groups))
-    return blake2b(text.encode(), digest_size=recent_keys.FINGERPRINT_BYTES).digest()
+    data = body.pack(entry.data, "data", DATA_BYTES_MAX)
+    return blake2b(text.encode() + data, digest_size=recent_keys.FINGERPRINT_BYTES).digest()

@@ -32,6 +32,7 @@ from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE
 from agent.crdt.total import Total
 from agent.limits import INT64_MAX, INT64_MIN
 from agent.replica.exchange import NO_BOOT, Boot
+from agent.replica.features import KEY_HISTORY
 from agent.replica.membership import Cause, Retirement
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
 
@@ -196,6 +197,7 @@ class WriteBatch(msgspec.Struct):
             records_max=self.records_max,
             records_left=state.records_left(self.records_max) - self.more_records,
             disk_low=state.disk_low,
+            remembers_keys=not state.ring.agents_lacking(KEY_HISTORY),
         )
 
     # --- writing ---------------------------------------------------------------------------

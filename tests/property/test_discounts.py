@@ -8,13 +8,13 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.boards.windows.spec import WindowSpec
-from agent.crdt import discount
+from agent.crdt import compensation, discount
 from agent.crdt.adjustment import Action, Adjustment, adjustment_in
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.entry import Entry
 from agent.replica.corrections import agents_ignoring_adjustments
 from agent.replica.discounts import Discount
-from agent.replica.features import DISCOUNTS, FEATURES
+from agent.replica.features import DISCOUNTS, FEATURES, KEY_HISTORY
 from agent.replica.ring_changes import Announce
 from agent.store.total_fold import add_up
 from tests.property.test_corrections import correct, load, play, projected, score
@@ -215,10 +215,26 @@ def announce(agents, features):
     meet(*agents)
 
 
+def test_a_mixed_ring_archives_no_duplicates():
+    agents = a, b = three(SUM, names="ab")
+    announce(agents, FEATURES - {KEY_HISTORY})
+    for use in range(100):
+        now = NOW_MS + use * 2 * RECORD_BUCKET_MS
+        for agent in agents:
+            agent.must(play("sum", 10, now, "k"), now_ms=now)
+    meet(*agents, now_ms=now)
+    assert not any(compensation.is_archive(row.slot) for row in a.of_kind(Kind.COMPENSATION))
+    announce(agents, FEATURES)
+    a.must(discount_of(a, "b"), now_ms=now)
+    meet(*agents, now_ms=now)
+    assert score(a) == score(b) == 1_000
+
+
+@pytest.mark.parametrize("lacking", [{DISCOUNTS, KEY_HISTORY}, {KEY_HISTORY}])
 @pytest.mark.parametrize("preview", [False, True])
-def test_a_mixed_ring_rejects_a_discount_until_it_is_upgraded(preview):
+def test_a_mixed_ring_rejects_a_discount_until_it_is_upgraded(preview, lacking):
     agents = a, _, _ = three(SUM)
-    announce(agents, FEATURES - {DISCOUNTS})
+    announce(agents, FEATURES - lacking)
     run(agents, SHARED + "c=70")  # a discount in the old format would leave -930
     assert refusal(a, discount_of(a, "b", preview=preview)).code == "feature_unsupported"
     announce(agents, FEATURES)

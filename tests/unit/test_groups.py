@@ -12,14 +12,16 @@ from agent.boards.definition import Definition, changeable, check
 from agent.boards.groupings import Grouping, groups_in, parse_group
 from agent.boards.rules.base import Group
 from agent.boards.windows.spec import WindowSpec
-from agent.crdt import group, recent_keys
+from agent.crdt import body, group, recent_keys
 from agent.crdt.slot import Kind
 from agent.entry import Entry
 from agent.errors import Conflict, Malformed, Refused
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write, counted
+from agent.replica.features import FEATURES, KEY_HISTORY
 from agent.replica.imports import ImportResults, ImportScores
 from agent.replica.moderation import Erase
+from agent.replica.ring_changes import Announce
 from tests.unit.core_agents import (
     DAY_MS,
     KEY_16,
@@ -162,6 +164,31 @@ def test_an_undated_retry_does_not_move_a_member_back(rule, one_batch):
     assert groups_of(a) == {"country": "FR"}
     meet(a, b, now_ms=NOW_MS + DAY_MS)
     check_equal([a, b])
+
+
+def test_recent_keys_are_stored_only_when_every_agent_knows_them():
+    a, b = three(Definition(rule="distinct", groups=GROUPINGS), names="ab")
+    for features, cells in ((FEATURES - {KEY_HISTORY}, 0), (FEATURES, 1)):
+        b.must(Announce("b", "http://b", features=features))
+        meet(a, b)
+        a.write("b", Entry("m", actor="p", key="k", groups={"country": "DE"}))
+        assert len(a.of_kind(Kind.RECENT_KEYS)) == cells
+
+
+def test_an_entry_with_other_data_is_no_retry():
+    (agent,) = three(Definition(rule="latest", groups=GROUPINGS), names="a")
+    for now_ms, data in enumerate(("old", "new"), NOW_MS):
+        agent.write(
+            "b", Entry("m", score=7, key="k", data=data, groups={"country": "DE"}), now_ms=now_ms
+        )
+    assert body.unpack(agent.of_kind(Kind.LATEST)[0].body) == "new"
+
+
+def test_an_immediate_retry_is_not_superseded():
+    (agent,) = three(Definition(rule="latest", groups=GROUPINGS), names="a")
+    keyed = Entry("m", score=7, key="k", groups={"country": "DE"})
+    agent.write("b", Entry("other", score=1), keyed)  # the second stamp of its millisecond
+    assert agent.write("b", keyed, now_ms=NOW_MS + 1).notes == ({},)
 
 
 def test_recent_keys_are_bounded_and_their_encoding_is_frozen():

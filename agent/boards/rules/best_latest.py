@@ -80,7 +80,8 @@ class Register(ScoringRule):
                 standing = self._count_adjusted(counting, key, own, at_ms, retry=own == current)
                 wins = standing == self.standing_in(own)
             else:
-                standing, wins = self.standing_in(value), value == own
+                standing = self.standing_in(value)
+                wins = value == own or standing == self.standing_in(own)
             if not wins:
                 superseded.append(route.window)
             if standing is not None:
