@@ -55,15 +55,21 @@ def has_joined(peers: Peers) -> bool:
     """Whether this agent has the full log of a complete peer, or is part of a new ring.
 
     Only the end of a log carries `times`, and only complete agents originate them. In a new ring
-    nobody may be complete yet: there, all that respond must have been read, and at least one must.
+    nobody may be complete yet: there, all known members and all that respond must have been read.
+    An agent that has read nobody needs seeds that cannot lead to another agent.
     """
     state, seeds = peers.state, peers.seeds
     if state.caught_up or state.times:
         return True
-    links = [link for link in peers.links.values() if link.url not in seeds.without_shard]
+    links = [
+        link for link in peers.links.values() if link.log or link.url not in seeds.without_shard
+    ]
     if any(link.rows_left or (link.state == "ok" and not link.has_read) for link in links):
         return False
-    return bool(peers.logs_read()) or not (seeds.unreached(state.ring) or peers.others())
+    read = peers.logs_read()
+    if any(agent.name not in read for agent in peers.others()):
+        return False
+    return bool(read) or seeds.founds_ring(state.ring)
 
 
 async def _store(peers: Peers, *, is_joining: bool) -> bool:

@@ -16,7 +16,12 @@ LINKS = {
     "silent": ("suspect", False, None),
     "itself": ("suspect", False, None),
     "other shards": ("ok", False, None),
+    "old, starting": ("ok", False, None),
+    "old, interrupted": ("down", False, 500),
+    "member, down": ("down", False, None),
 }
+RESPONDED = {"read", "reading", "interrupted", "old, starting", "old, interrupted"}
+WITHOUT_SHARD = {"other shards", "old, starting", "old, interrupted"}  # older agents announce none
 
 
 @pytest.mark.parametrize(
@@ -31,7 +36,13 @@ LINKS = {
         (["read", "starting"], {}, False),
         (["read", "reading"], {}, False),
         (["read", "interrupted"], {}, False),
-        (["itself"], {}, True),
+        (["read", "old, starting"], {}, False),
+        (["read", "old, interrupted"], {}, False),
+        (["read", "member, down"], {}, False),
+        (["read", "member, down"], {"a": 1}, True),
+        (["other shards"], {}, True),
+        (["itself"], {}, False),
+        (["itself", "read"], {}, True),
         (["itself", "silent"], {}, False),
     ],
 )
@@ -40,14 +51,16 @@ def test_only_a_complete_peer_ends_the_wait_for_the_others(seeds, times, expecte
     for url in seeds:
         state, has_read, rows_left = LINKS[url]
         links[url] = SimpleNamespace(url=url, state=state, has_read=has_read, rows_left=rows_left)
+        links[url].log = int(url in RESPONDED)
+    members = {"read", "reading", "interrupted", "member, down"} & {*seeds}
     peers = SimpleNamespace(
         state=SimpleNamespace(caught_up=False, times=times, ring=None),
         seeds=SimpleNamespace(
-            without_shard={"other shards"},
-            unreached=lambda _ring: {"silent", "starting"} & {*seeds},
+            without_shard=WITHOUT_SHARD,
+            founds_ring=lambda _ring: WITHOUT_SHARD.issuperset(seeds),
         ),
         links=links,
         logs_read=lambda: {"read"} & {*seeds},
-        others=lambda: {"read", "reading", "interrupted"} & {*seeds},
+        others=lambda: [SimpleNamespace(name=name) for name in members],
     )
     assert has_joined(peers) is expected
