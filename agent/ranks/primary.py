@@ -157,21 +157,27 @@ class Finder:
 
     async def _refresh_or_keep(self) -> None:
         """Query the Sentinels, unless that has failed recently."""
-        if time.monotonic() < self._retry_s:
+        began_s = time.monotonic()
+        if began_s < self._retry_s:
             return
-        was_failing = bool(self._retry_s)
-        if was_failing:  # other callers need not wait as well
-            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
+        if self._retry_s:  # other callers need not wait as well
+            self._retry_s = began_s + SENTINEL_RETRY_S
         try:
             self._found, self._found_s = await self._find(), time.monotonic()
             self._retry_s = 0.0
         except NoServerError as error:
-            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
-            if not was_failing:
-                logger.warning("sentinels_unreachable", error=str(error), effect="no failover")
+            self._back_off(str(error))
         except asyncio.CancelledError:  # frozen Sentinels can outlast the caller's time limit
-            self._retry_s = time.monotonic() + SENTINEL_RETRY_S
+            if time.monotonic() - began_s >= HEDGE_S:
+                self._back_off("no response within the command's time limit")
+            elif self._retry_s:  # nothing was learned, so the next caller tries again
+                self._retry_s = began_s
             raise
+
+    def _back_off(self, cause: str) -> None:
+        if not self._retry_s:
+            logger.warning("sentinels_unreachable", error=cause, effect="no failover")
+        self._retry_s = time.monotonic() + SENTINEL_RETRY_S
 
     async def primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None]:
         """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
