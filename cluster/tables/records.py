@@ -211,15 +211,17 @@ class Records:
         self.is_export |= self._has_bom and head[0] == _PROFILE_EXPORT_HEADER
         named = max(index for index, name in enumerate(header) if name.strip()) + 1
         nullable = {i: self.fields[n].nulls for n, i in indexes.items() if self.fields[n].nulls}
-        # An unquoted delimiter pushes the last cell out. That shows only if it cannot be empty.
+        # An unquoted delimiter shifts cells right, so extra cells are padding only if the row
+        # ends with the last column that cannot be empty.
         filled = {i for n, i in indexes.items() if self.fields[n].required} - nullable.keys()
-        cells_max = COLUMNS_MAX if named - 1 in filled else len(header)
+        filled_end = max(filled, default=-1) + 1
         checks_quotes = self.quotes is None and not (self.is_export and self.delimiter == ",")
         is_plain_tsv = self.delimiter == "\t" and '"' not in head[skipped]
         for line, texts, cells in rows:
             if not "".join(cells).strip() or cells == header:
                 continue
-            if not named <= len(cells) <= cells_max or "".join(cells[named:]).strip():
+            end = filled_end if len(cells) > len(header) else named
+            if not named <= len(cells) <= COLUMNS_MAX or "".join(cells[end:]).strip():
                 raise self._error(line, self._mismatch(named, len(cells)))
             if checks_quotes and '"' in texts[0]:
                 if joins_rows(texts, self.delimiter, named):

@@ -86,6 +86,7 @@ def test_quotes_in_tab_separated_values_are_not_dropped(tmp_path, member):
         ('"player_id"\t"score"\n"Ace"\t1', "Ace"),
         ('player_id\tscore\n"Lee, ""Ace"""\t1', 'Lee, "Ace"'),
         ("player_id,score\nAce,1,,", "Ace"),
+        ("player_id,score,note\nAce,1,,", "Ace"),
         ("player_id,score,note,,\nAce,1,,,", "Ace"),
     ],
 )
@@ -97,6 +98,11 @@ def test_unambiguous_quotes_and_padding_need_no_option(tmp_path, text, member):
 def test_unquoted_delimiter_is_rejected_before_an_empty_cell(tmp_path, header):
     with pytest.raises(InputError, match="in:2: expected"):
         read(tmp_path, f"{header}\n1,Lee, Ann,\n".encode())
+
+
+def test_unquoted_delimiter_is_rejected_before_several_empty_cells(tmp_path):
+    with pytest.raises(InputError, match="in:2: expected"):
+        read(tmp_path, b"score,player_id,country,city\n1,Lee, Ann,,\n")
 
 
 @pytest.mark.parametrize("member", ["'-'", "'@_@'", "'t", "'"])

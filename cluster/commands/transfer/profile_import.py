@@ -205,6 +205,8 @@ def _hash_value(text: str, options: SourceOptions) -> tuple[str | None, Any]:
     name = fields.pop(options.name_column or "name", None) if isinstance(fields, dict) else fields
     if not isinstance(fields, dict) or not isinstance(name, str | None):
         raise ValueError  # noqa: TRY004 -- handled like invalid JSON
+    if name is None or name.strip() in _NO_NAME:
+        return None, UNSET
     if options.no_data or not fields:
         return name, UNSET
     return name, fields["data"] if fields.keys() == {"data"} else fields

@@ -276,12 +276,13 @@ async def test_rows_without_a_name_are_counted_and_skipped(regions, tmp_path):
 async def test_name_field_of_a_redis_hash_can_be_selected(regions):
     cli, url = Cli(regions.ring["a"]), regions.ring["b"].redis_url
     users = {"nick1": '{"nick": "Ace", "level": 3}', "nick2": '{"nick": null}', "nick3": ""}
+    users |= {"nick4": '{"nick": "NULL"}', "nick5": '{"nick": " "}'}
     async with Redis.from_url(url) as redis:
         await redis.hset("nicks", mapping=users)
     command = ("profile", "import", url, "--redis-key=nicks", "--redis-json")
     assert "--name-column" in await cli.fails(*command)
-    assert (await cli.answers(*command, "--name-column=nick"))["unnamed"] == 2
-    assert await stored_profiles(regions, users) == [("Ace", {"level": 3}), None, None]
+    assert (await cli.answers(*command, "--name-column=nick"))["unnamed"] == 4
+    assert await stored_profiles(regions, users) == [("Ace", {"level": 3}), *[None] * 4]
 
 
 async def test_table_shows_rows_with_and_without_data(regions):
