@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import NoReturn
+from typing import Generic, NoReturn, TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -19,6 +19,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from agent.config import TlsSection
 from agent.errors import ConfigError, words_of
 from agent.text_files import TextFileError, read_text
+
+T = TypeVar("T")
 
 RELOAD_S = 1.0
 TLS_REQUIRED = "Tallyring-TLS-Required"  # header of the response that rejects a plaintext request
@@ -40,58 +42,77 @@ class Contexts:
     expiry_s: dict[str, float]
 
 
-class Tls:
-    """Reloads the files when they change. Unusable files leave the previous contexts in use."""
+class Reloading(Generic[T]):
+    """A value that is loaded again when its files change. Unusable files leave the previous one.
 
-    def __init__(self, settings: TlsSection) -> None:
-        self._settings = settings
-        self._contents = self._read()
-        self._contexts = _load(settings) if any(self._paths) else None
+    Args:
+        events: the log events for a reload and for unusable files.
+
+    Attributes:
+        error: why the current files are unusable, otherwise "".
+    """
+
+    def __init__(self, paths: list[Path], load: Callable[[], T], events: tuple[str, str]) -> None:
+        self._paths, self._load, (self._reloaded, self._unusable) = paths, load, events
+        self._versions = self._read()
+        self._value = load()
         self._checked_s = time.monotonic()
-        self._error = ""
+        self.error = ""
 
-    @property
-    def _paths(self) -> tuple[Path | None, ...]:
-        return self._settings.cert_file, self._settings.key_file, self._settings.ca_file
-
-    def _read(self) -> list[bytes] | None:
+    def _read(self) -> list[object] | None:
         try:
-            return [path.read_bytes() for path in self._paths if path]
+            return [
+                {file: file.stat().st_ctime_ns for file in path.iterdir() if file.exists()}
+                if path.is_dir()
+                else path.read_bytes()
+                for path in self._paths
+            ]
         except OSError:
-            return None  # `_load` reports the reason
+            return None  # loading reports the reason
 
-    def _current(self) -> Contexts | None:
-        if self._contexts is None or time.monotonic() - self._checked_s < RELOAD_S:
-            return self._contexts
+    def current(self) -> T:
+        """The value, from files that were checked at most RELOAD_S ago."""
+        if time.monotonic() - self._checked_s < RELOAD_S:
+            return self._value
         self._checked_s = time.monotonic()
-        contents = self._read()
-        if contents != self._contents or self._error:
+        versions = self._read()
+        if versions != self._versions or self.error:
             import structlog  # noqa: PLC0415 -- slow to import, and commands never reload
 
             log = structlog.get_logger("tallyring.tls")
-            self._contents = contents
+            self._versions = versions
             try:
-                self._contexts, self._error = _load(self._settings), ""
-                log.info("tls_reloaded")
-            except ConfigError as error:
-                if str(error) != self._error:
-                    log.warning("tls_files_unusable", error=str(error))
-                self._error = str(error)
-        return self._contexts
+                self._value, self.error = self._load(), ""
+                log.info(self._reloaded)
+            except (ConfigError, OSError) as error:
+                cause = describe(error) if isinstance(error, OSError) else str(error)
+                if cause != self.error:
+                    log.warning(self._unusable, error=cause)
+                self.error = cause
+        return self._value
+
+
+class Tls:
+    """The current contexts of the `[tls]` files."""
+
+    def __init__(self, settings: TlsSection) -> None:
+        paths = [*filter(None, (settings.cert_file, settings.key_file, settings.ca_file))]
+        events = "tls_reloaded", "tls_files_unusable"
+        self._files = Reloading(paths, lambda: _load(settings) if paths else None, events)
 
     def client(self) -> ssl.SSLContext | None:
         """The context for calls to other agents, or None to use the system's defaults."""
-        contexts = self._current()
+        contexts = self._files.current()
         return contexts.client if contexts else None
 
     def server(self) -> ssl.SSLContext | None:
         """The context for incoming connections, or None if this agent has no certificate."""
-        contexts = self._current()
+        contexts = self._files.current()
         return contexts.server if contexts else None
 
     def expiry_s(self) -> dict[str, float]:
         """When the certificates in use expire, by setting name."""
-        contexts = self._current()
+        contexts = self._files.current()
         return contexts.expiry_s if contexts else {}
 
     def problem(self) -> str:
@@ -101,8 +122,8 @@ class Tls:
             for name, expiry_s in self.expiry_s().items()
             if expiry_s < time.time()
         ]
-        if self._error:
-            problems.append(f"{self._error}. Until this is fixed, the previous files stay in use")
+        if error := self._files.error:
+            problems.append(f"{error}. Until this is fixed, the previous files stay in use")
         return ". ".join(problems)
 
 

@@ -47,7 +47,7 @@ def renew(folder):
 
 
 async def test_renewed_tls_files_are_reloaded(primary, tmp_path, monkeypatch):
-    monkeypatch.setattr("agent.ranks.tls_files.RELOAD_S", 0)
+    monkeypatch.setattr("agent.tls.RELOAD_S", 0)
     contexts = [renew(tmp_path)]
 
     async def terminate_tls(reader, writer):
