@@ -5,6 +5,8 @@ Peer messages for other shards of this machine are forwarded, so that one open p
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
 from agent.api.call import Call
 from agent.api.http.response import Response
 from agent.limits import PEER_BODIES_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
@@ -24,7 +26,7 @@ async def peer(call: Call) -> Response:
     """Handle an authenticated peer message (see docs/internals/protocol.md)."""
     message = await call.receive(PEER_MESSAGE_BYTES_MAX, call.frontend.peer_bodies)
     status, media, reply = await call.services.exchange_server.answer(message)
-    return Response(reply, media, status)
+    return _response(status, media, reply)
 
 
 async def forward_peer(call: Call) -> Response:
@@ -33,7 +35,7 @@ async def forward_peer(call: Call) -> Response:
     shard = services.shards.parse_local(call.parts["shard"])
     message = await call.receive(PEER_MESSAGE_BYTES_MAX, call.frontend.peer_bodies)
     status, media, reply = await SHARD_PEER.ask_local(services, shard, message)
-    return Response(reply, media, status)
+    return _response(status, media, reply)
 
 
 async def answer_calls(call: Call) -> Response:
@@ -42,3 +44,10 @@ async def answer_calls(call: Call) -> Response:
     body = await call.receive(PEER_BODIES_BYTES_MAX // 2, call.frontend.peer_bodies)
     reply = await shard_server.dispatch(call.services, call.parts["call"], body)
     return Response(reply, "application/octet-stream")
+
+
+def _response(status: int, media: str, reply: bytes) -> Response:
+    response = Response(reply, media, status)
+    if status == HTTPStatus.CONFLICT:  # an agent that reached itself needs a new load balancer pick
+        response.force_close()
+    return response

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 
 import aiohttp
 
@@ -34,6 +35,10 @@ async def start_unready(session, ring, name, path, reasons):
             return (await answer(session, ring[name], "GET", path))[1]["reasons"]
 
     await eventually(reported, equals=reasons)
+
+
+async def is_ready(session, agent):
+    return (await answer(session, agent, "GET", "/readyz"))[0] == 200
 
 
 async def assert_busy(session, agent, member):
@@ -79,6 +84,38 @@ async def test_empty_agent_is_busy_until_it_has_a_full_log(session):
             ring.kill(name)
         await ring.start("z")
         await send(session, new, "POST", ENTRIES, {"member": "m0", "add": 1})
+
+
+async def test_new_ring_forms_through_a_seed_that_first_leads_an_agent_to_itself(session):
+    settings = SETTINGS | {"ring": {**SETTINGS["ring"], "shards": 1}}
+    called_itself = asyncio.Event()
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(2**16):
+                writer.write(data)
+                if data.startswith(b"HTTP/1.1 409"):
+                    called_itself.set()
+
+    async def balance(reader, writer):
+        port = ring["b" if called_itself.is_set() else "a"].port
+        with closing(writer), suppress(OSError):
+            replies, requests = await asyncio.open_connection("127.0.0.1", port)
+            await asyncio.gather(copy(reader, requests), copy(replies, writer))
+
+    async with (
+        await asyncio.start_server(balance, "127.0.0.1") as balancer,
+        LocalRing([], settings=settings) as ring,
+    ):
+        seed = f"http://127.0.0.1:{balancer.sockets[0].getsockname()[1]}"
+        for name in "ab":
+            agent = await ring.add(name, start=False)
+            agent.settings["ring"]["seeds"] = [seed]
+            agent.write_config()
+        await start_unready(session, ring, "a", "/readyz", ["writes: joining"])
+        await called_itself.wait()
+        await ring.start("b")
+        await eventually(partial(is_ready, session, ring["a"]))
 
 
 async def test_shard_that_has_joined_does_not_forward_to_one_that_has_not(session):
