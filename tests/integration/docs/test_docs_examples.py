@@ -211,6 +211,7 @@ def test_the_quick_start_runs(tmp_path: Path) -> None:
         text = text.replace(name, str(free_port()))
     blocks = fences(_here(text, tmp_path))
     running: list[subprocess.Popen[bytes]] = []
+    addresses: list[str] = []
     exports = ""  # the reader stays in one shell
     try:
         for block, following in zip(blocks, [*blocks[1:], None], strict=True):
@@ -219,8 +220,11 @@ def test_the_quick_start_runs(tmp_path: Path) -> None:
             if "agent --config" in block.body:
                 running.append(subprocess.Popen(shlex.split(block.body), cwd=ROOT))
                 config = Path(shlex.split(block.body)[-1]).read_text()
-                address = re.findall(r'listen = "(.*)"', config)[0]
-                _says(f"curl -s {address}/readyz || true", "text", '{"ready":true,"reasons":[]}')
+                addresses += re.findall(r'listen = "(.*)"', config)
+                alone = '{"ready":false,"reasons":["writes: joining"]}'
+                expected = alone if len(addresses) == 1 else '{"ready":true,"reasons":[]}'
+                for address in addresses:
+                    _says(f"curl -s {address}/readyz || true", "text", expected)
             elif following is not None and following.info != "sh":
                 _says(exports + block.body, following.info, following.body)
             else:
