@@ -14,12 +14,12 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from agent.boards.finals import final_of
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
 from agent.store.flush import replay
 from agent.store.journal import segments
+from agent.store.list_folder import list_files, lists_folder
 from agent.store.lock import DATABASE
 from agent.store.token import FILE as TOKEN
 from cluster.chaos.ledger import Cell, Loss
@@ -27,9 +27,10 @@ from cluster.local_ring.agent import LocalAgent
 
 BUSY_S = 10.0
 KINDS = (Kind.UP, Kind.DOWN, Kind.BEST, Kind.LATEST)
+CERTIFICATES = (Kind.CERTIFICATE, Kind.SHARDED_CERTIFICATE)
 NOT_COPIED = ("valkey", "valkey.port", "tallyring.lock")
 WAL_FILES = (f"{DATABASE}-wal", f"{DATABASE}-shm")
-FINAL_ROWS = b"\0"  # with a hash: the slot that stands for a copy of final standings
+FINAL_ROWS = b"\0"  # with a hash: the slot that stands for a list of final standings
 
 Cells = dict[tuple[int, bytes, bytes, bytes], Value]
 """The value of each cell, by shard, space, member and slot."""
@@ -54,8 +55,8 @@ def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
             if file is None:
                 continue
             cells |= {(shard, *key): value for key, (value, _, _) in _rows_in(file).items()}
-            for space, hash_ in file.execute("SELECT space, hash FROM finals"):
-                cells[shard, space, b"", FINAL_ROWS + hash_] = (0, 0, b"")
+    for path in list_files(lists_folder(agent.databases[0])):  # only `empty` removes them
+        cells[0, b"", b"", FINAL_ROWS + bytes.fromhex(path.name.split(".")[1])] = (0, 0, b"")
     return cells
 
 
@@ -78,23 +79,24 @@ def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> 
         if packed == BOARDS_SPACE:
             members.add((member.decode(), ""))
         elif packed == MARKS_SPACE:
-            if slot[0] == Kind.CERTIFICATE and (space := decode_space(member)) is not None:
+            if slot[0] in CERTIFICATES and (space := decode_space(member)) is not None:
                 members.add((space.board, ""))
-        elif slot.startswith(FINAL_ROWS) and not _is_certified(packed, slot[1:], [gone, *others]):
-            continue
+        elif not packed:
+            members |= {(board, "") for board in _certifying_boards(slot[1:], [gone, *others])}
         elif (space := decode_space(packed)) is not None:
             members.add((space.board, member.decode(errors="replace")))
     return Loss(agent, at_s, only_on(majors_of(gone), map(majors_of, others)), frozenset(members))
 
 
-def _is_certified(space: bytes, hash_: bytes, disks: Iterable[Cells]) -> bool:
-    marks = (
-        (slot, value)
+def _certifying_boards(hash_: bytes, disks: Iterable[Cells]) -> set[str]:
+    """The board that has a certificate for a list, if any."""
+    return {
+        space.board
         for cells in disks
         for (_, packed, member, slot), value in cells.items()
-        if (packed, member) == (MARKS_SPACE, space)
-    )
-    return any(hash_ in final_of([mark]).hashes for mark in marks)
+        if packed == MARKS_SPACE and slot[0] in CERTIFICATES and hash_ in value[2]
+        if (space := decode_space(member)) is not None
+    }
 
 
 def incarnation_on(agent: LocalAgent, shard: int = 0) -> str:

@@ -17,7 +17,7 @@ from cluster.chaos.ledger import Loss, Outcome
 from cluster.expected import BoardSpec, ranked
 from cluster.expected_windows import Window
 
-MAJORITY_MIN = 2  # shards may leave out different agents, so only this bound holds for their union
+MAJORITY_MIN = 2  # of the three or more agents that a deadline needs
 
 
 class Played(NamedTuple):
