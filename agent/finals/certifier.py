@@ -25,20 +25,21 @@ import structlog
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.final_blockers import Lack
 from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable, words_of
+from agent.finals import obstacles
+from agent.finals.certified import CertifiedWindows
 from agent.finals.changes import FinalChanges
 from agent.finals.conversion.converter import Converter
 from agent.finals.deadline import with_deadline
-from agent.finals.expiry import collected_of, has_returned, shared_expiry
+from agent.finals.expiry import collected_of, shared_expiry
 from agent.finals.late import LateChanges
 from agent.finals.making import ListMaker
 from agent.finals.other_shards import OtherShards
 from agent.finals.own_part import OwnPart
-from agent.finals.parts import Part, outdated_agents
+from agent.finals.parts import Part
 from agent.finals.peer_calls import FinalCalls
 from agent.finals.shard_calls import SHARD_CHUNK, PartQuery, Report, Survey
 from agent.finals.steps import (
@@ -62,10 +63,10 @@ from agent.finals.steps import (
 from agent.finals.supply import Need, Supply
 from agent.gossip.peers import Peers
 from agent.region.shard_client import Shards
-from agent.replica.final_marks import AddMarks, MakeHashKey, omission_cell, return_cell
+from agent.replica.final_marks import MakeHashKey
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import SharedExpiry, awaits_return
+from agent.retention.due import SharedExpiry
 from agent.store.committer import Commit
 from agent.store.final_list import Held
 from agent.store.finals import final_in
@@ -146,6 +147,7 @@ class Certifier:
         self.own = OwnPart(queue, readers, scans, cutoff, calls.unreachable, peers.awaited_seeds)
         self.others = OtherShards(shards)
         self.late = LateChanges(queue, scans, shards, self.chunk_of)
+        self.certified = CertifiedWindows(queue, readers, self.late, self.others)
         self.supply = Supply(queue, self.lists, calls, interval_s)
         self.supply.on_stored = self._stored
         self.converter = Converter(queue, readers, shards, calls, self.changes, self.supply)
@@ -160,11 +162,6 @@ class Certifier:
         self._look_at = self._rested_at = 0.0
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()
-        self._conflicts: set[bytes] = set()
-        self._current: dict[bytes, Held] = {}  # of the windows that have not expired
-        self._excluding: dict[bytes, int] = {}  # the versions that await a return
-        self._obstacles: dict[bytes, str] = {}  # by window, what an operator has to resolve
-        self._shard_error = ""
         self._counts = CertifyingCounts()
         self._granted: dict[bytes, str] = {}  # what shard 0 has let expire
 
@@ -214,8 +211,8 @@ class Certifier:
             Counter(name for window in windows for name in window.waits),
             sum(window.fetching for window in windows),
             sum(window.disagrees(now) for window in windows),
-            len({*self.late.counts(), *dict(self.others.late())}),
-            len(self._conflicts),
+            self.certified.late_windows(),
+            len(self.certified.conflicts),
             self._trouble(),
         )
 
@@ -223,22 +220,9 @@ class Certifier:
         loops = self._loop, self.supply.loop, self.own.loop, self.converter.loop
         if error := next((loop.error for loop in loops if loop.error), ""):
             return error
-        if not self._queue.state.caught_up:
-            unreachable = self._calls.unreachable()
-            if unread := ", ".join(each for each in self._peers.unread() if each in unreachable):
-                return (
-                    f"this agent is new or restored, and closes no window until it has read the log"
-                    f" of {unread}; bring {unread} back, run 'tallyring ring remove' if it is lost,"
-                    " or run 'tallyring certify --all --without' with both at another agent"
-                )
-        obstacles = (text for space, text in self._obstacles.items() if space in self._pending)
-        return next(obstacles, "")
-
-    def late_members(self, held: Held) -> int:
-        """How many members of all shards differ from a list, as of their last comparisons."""
-        counts = (report.late.get(held.space) for report in self.others.reports)
-        elsewhere = sum(each.members for each in counts if each and each.hash == held.hash)
-        return self.late.of(held).members + elsewhere
+        unread = set[str]() if self._queue.state.caught_up else {*self._peers.unread()}
+        of_windows = (window.obstacle for window in self._pending.values() if window.obstacle)
+        return obstacles.of_restore(unread & {*self._calls.unreachable()}) or next(of_windows, "")
 
     def waits_for(self, space: bytes, final: Final) -> list[str]:
         """The agents that a window waits for, in any shard."""
@@ -294,17 +278,14 @@ class Certifier:
         finally:
             self.own.close()
 
-    # --- the other shards, and what follows a certificate ---------------------------------------
-
     async def _survey(self) -> float:
         """This has its own loop, so that a long copy delays neither expiry nor late changes."""
-        began_s, state = time.monotonic(), self._queue.state
-        self._current = {s: held for s, held in self._current.items() if gets_final(s, state)}
-        self.late.expect(self._current.values())
+        began_s = time.monotonic()
+        self.late.expect(self.certified.current_lists())
         if self._shards.count > 1:
             with suppress(Unavailable):  # its last report remains true, and status shows the shard
                 await self.survey_shards()
-        await self._add_marks()
+        await self.certified.add_marks(self._confirmed_ms())
         return max(
             self._interval_s, min(REST_MAX_S, FIND_REST_TIMES * (time.monotonic() - began_s))
         )
@@ -313,36 +294,11 @@ class Certifier:
         """Update `others.reports`. Raises `busy` if a shard does not respond."""
         known, state = self.others.windows(), self._queue.state
         await self.others.survey(
-            Survey(collected_of(state), [*self._pending], [*self._current.values()])
+            Survey(collected_of(state), [*self._pending], self.certified.current_lists())
         )
         if self.others.windows() != known:
             self._all = True
             self._loop.wake()
-
-    async def _add_marks(self) -> None:
-        """Record the omitted agents that turn out to have entries, and excluded ones' returns."""
-        late = [
-            each for each in (*self.late.counts().items(), *self.others.late()) if each[1].writers
-        ]
-        finals = await self._finals([space for space, _ in late])
-        state, cells = self._queue.state, []
-        for (space, count), final in zip(late, finals, strict=True):
-            certificate = final.in_force
-            if certificate is not None and certificate.hash == count.hash:
-                cells += [
-                    omission_cell(state.shard, space, certificate.version, name)
-                    for name in count.writers
-                    if (certificate.version, name) not in final.omissions
-                    and final.omits(certificate, name)
-                ]
-        if (now_ms := self._confirmed_ms()) is not None:
-            cells += [
-                return_cell(space, version, now_ms)
-                for space, version in self._excluding.items()
-                if has_returned(space, self.others.reports)
-            ]
-        if cells:
-            await self._queue.submit(AddMarks(tuple(cells)))
 
     async def _finals(self, spaces: Sequence[bytes]) -> list[Final]:
         return await self._readers.read(partial(_finals_in, spaces)) if spaces else []
@@ -381,7 +337,8 @@ class Certifier:
             except TallyringError:
                 self._attend.update(attend[start:])
                 raise
-        self.late.expect(self._current.values())
+        if attend:
+            self.late.expect(self.certified.current_lists())
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
@@ -436,14 +393,15 @@ class Certifier:
                 queries.append(PartQuery(space, final.version, needs_total, cutoff_s))
             else:
                 window.others = None
+        windows = [self._pending[query.space] for query in queries]
         try:
-            results: Sequence[Sequence[Part] | None] = await self.others.parts(queries)
+            for window, parts in zip(windows, await self.others.parts(queries), strict=True):
+                if window.others is None:
+                    window.error = ""
+                window.others = parts
         except Unavailable as error:
-            results, self._shard_error = [None] * len(queries), words_of(error)
-        else:
-            self._shard_error = ""
-        for query, parts in zip(queries, results, strict=True):
-            self._pending[query.space].others = parts
+            for window in windows:
+                window.others, window.error = None, words_of(error)
 
     def _with_deadline(self, final: Final, space: bytes, window: PendingWindow) -> Final:
         state, now_ms = self._queue.state, self._confirmed_ms()
@@ -453,7 +411,10 @@ class Certifier:
     async def _step(self, space: bytes, final: Final, state: State) -> bool:
         """Take the next step of one window; returns whether another may follow at once."""
         window, held = self._pending.setdefault(space, PendingWindow()), self.lists.of(space)
-        self._note_certificates(space, final, held, state)
+        self.certified.note(space, final, held, state)
+        for certificate in final.lists:
+            if certificate.hash not in held:
+                self.supply.request(_held(space, certificate), Need.EARLIER)
         final = self._with_deadline(final, space, window)
         seeds = self._peers.awaited_seeds() if final.override is None else ()
         is_paused = self.converter.pauses(space)
@@ -468,7 +429,7 @@ class Certifier:
             unreachable=self._calls.unreachable(),
         )
         window.fetching = isinstance(action, FetchRows)
-        self._note_obstacle(space, window, final, action)
+        window.obstacle = window.error if isinstance(action, CopyStandings) else ""
         match action:
             case Finish(kept):
                 await self._keep_only(space, kept)
@@ -477,13 +438,13 @@ class Certifier:
                 self._cutoff.finished(space)
                 return False
             case FetchRows(certificate):
-                is_vote = final.in_force is None
-                self.supply.request(
-                    _held(space, certificate), Need.URGENT if is_vote else Need.CURRENT
-                )
+                wanted, is_vote = _held(space, certificate), final.in_force is None
+                self.supply.request(wanted, Need.URGENT if is_vote else Need.CURRENT)
+                window.obstacle = obstacles.LIST_MISSING if self.supply.is_overdue(wanted) else ""
                 return False
             case Wait():
                 _note_wait(window, final, state, space)
+                window.obstacle = obstacles.of_wait(space, window, final, state)
                 if final.in_force is None and not gets_final(space, state):
                     self._pending.pop(space, None)
                     self._cutoff.finished(space)
@@ -493,58 +454,6 @@ class Certifier:
             case SumStandings() | CopyStandings() | Say():
                 self._cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
-
-    def _note_certificates(
-        self, space: bytes, final: Final, held: Collection[bytes], state: State
-    ) -> None:
-        """Track what follows from a window's certificates, and request its missing lists."""
-        for certificate in final.lists:
-            if certificate.hash not in held:
-                self.supply.request(_held(space, certificate), Need.EARLIER)
-        current = final.in_force
-        if current is not None and current.hash in held and gets_final(space, state):
-            self._current[space] = _held(space, current)
-        if final.certified_by(()) and gets_final(space, state) and awaits_return(final, state):
-            self._excluding[space] = final.version
-        else:
-            self._excluding.pop(space, None)
-        if not final.conflict:
-            self._conflicts.discard(space)
-        elif space not in self._conflicts:
-            self._conflicts.add(space)
-            logger.error("finals_conflict", **window_fields(space))
-
-    def _note_obstacle(
-        self, space: bytes, window: PendingWindow, final: Final, action: Action
-    ) -> None:
-        """Record why a window cannot proceed, unless the status of the peers explains that."""
-        state, others, text = self._queue.state, window.others, ""
-        if isinstance(action, FetchRows) and self.supply.is_overdue(
-            _held(space, action.certificate)
-        ):
-            text = (
-                "no reachable agent has the rows of a certified window; start an agent that has"
-                " them, restore a backup or run 'tallyring certify --revise'"
-            )
-        elif isinstance(action, CopyStandings):
-            text = window.copy_error
-        elif isinstance(action, Wait) and is_undecided(space, final, state):
-            outdated = outdated_agents(state, others or ())
-            lack, agents = waits(space, final, state, others)
-            if outdated:
-                text = f"a sharded ring certifies nothing until it is upgraded: {_named(outdated)}"
-            elif others is None:
-                text = self._shard_error
-            elif final.absent and lack == Lack.CLOSE:
-                text = (
-                    f"a deadline has passed, but {_named(agents)} has not closed the window; see"
-                    " its status, or run 'tallyring certify --all --without' for"
-                    f" {_named({*agents, *final.absent})}"
-                )
-        if text:
-            self._obstacles[space] = text
-        else:
-            self._obstacles.pop(space, None)
 
     async def _keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete the lists of a window that were not certified."""
@@ -577,15 +486,15 @@ class Certifier:
             await self._keep_only(copy.window.space, copy.final.hashes)  # those of former digests
             copied = await self._maker.make(copy)
         except TallyringError as error:
-            if words_of(error) != window.copy_error:
+            if words_of(error) != window.error:
                 fields = window_fields(copy.window.space)
                 logger.warning("final_not_copied", **fields, error=words_of(error))
-            now_s, window.copy_error = time.monotonic(), words_of(error)
+            now_s, window.error = time.monotonic(), words_of(error)
             window.copy_after_s = now_s + max(
                 self._interval_s, min(COPY_REST_MAX_S, now_s - began_s)
             )
             return False
-        window.copy_error, window.copied = "", {} if copied is None else {copy.digest: copied}
+        window.error, window.copied = "", {} if copied is None else {copy.digest: copied}
         return copied is not None
 
     async def _say(self, action: Say, window: PendingWindow) -> bool:
@@ -605,10 +514,6 @@ class Certifier:
 
 def _held(space: bytes, certificate: Certificate) -> Held:
     return Held(space, certificate.hash, certificate.members)
-
-
-def _named(agents: Collection[str]) -> str:
-    return ", ".join(sorted(agents))
 
 
 def _finals_in(spaces: Sequence[bytes], snapshot: SqliteSnapshot) -> list[Final]:

@@ -95,7 +95,9 @@ class PendingWindow:
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
     fetching: whether the rows of its certificate are not here yet.
-    copy_error, copy_after_s: why its last copy failed, and when to try again; by a steady clock.
+    error: why its last copy, or the last query of the other shards, failed.
+    copy_after_s: when a failed copy may be repeated; by a steady clock.
+    obstacle: what an operator has to resolve; see obstacles.py.
     others: what the other shards said last; None if one did not respond.
     """
 
@@ -106,7 +108,8 @@ class PendingWindow:
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
     fetching: bool = False
-    copy_error: str = ""
+    error: str = ""
+    obstacle: str = ""
     copy_after_s: float = 0.0
     others: Sequence[Part] | None = ()
 
