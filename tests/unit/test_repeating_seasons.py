@@ -11,7 +11,7 @@ from tallyring import TooStale, UnknownWindow
 from tallyring.redis.discovery import BoardIndex
 
 from agent.boards.definition import changeable, from_body, shape_of, to_body
-from agent.boards.due_marks import due_marks
+from agent.boards.due_marks import Holds, due_marks
 from agent.boards.windows.spec import name_of_id
 from agent.entry import Entry, time_ms
 from agent.errors import Conflict, Malformed, NotFound
@@ -216,7 +216,9 @@ def test_occurrences_before_an_uncertified_one_are_collected():
     for _ in ("close", "acknowledge", "collect"):
         state = agent.state
         known = state.catalog, state.marks, "a", ["a"], state.vv
-        agent.set_marks(*due_marks(spaces, *known, now_ms, lambda *_: "season:cup:2026-12-07"))
+        agent.set_marks(
+            *due_marks(spaces, *known, now_ms, Holds(lambda *_: "season:cup:2026-12-07"))
+        )
     assert agent.state.marks.collected(agent.board("b").counted[0].marks) == "season:cup:2026-11-30"
 
 
