@@ -89,6 +89,7 @@ ISOLATED_OVERRIDE = [
 SPLIT = [
     *WRITES,
     *work(61),
+    step(62, "down", "a", shards=(1,), minutes=1),
     step(62, "split", "a"),
     step(63, "erase", "b", "m2"),
     step(64, "split", "b"),

@@ -139,6 +139,8 @@ class ShardedRing:
             child.disk.keep_shard(shard, 2 * count)
             children.append(child)
         self.regions[region] = children
+        for child in children:
+            self._start(child)
         self._seen[f"split into {2 * count} shards"] += 1
         self._seen["split with final standings"] += bool(children[0].disk.lists)
         self.advance(self.now_ms)
