@@ -62,7 +62,10 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
     """A certificate as answers show it."""
     begun = [each for (number, _), each in final.overrides.items() if number == certificate.version]
     agents = certificate.agents if isinstance(certificate.agents, tuple) else ()
-    followed = [each for each in begun if {*each.without}.isdisjoint(agents)]
+    # Versions that an older agent began keep the header that was signed for them.
+    followed = [
+        each for each in begun if each.known is not None and {*each.without}.isdisjoint(agents)
+    ]
     override = max(followed or begun, default=_NO_OVERRIDE)
     return answer_from(
         CertificateAnswer,

@@ -191,11 +191,11 @@ async def use_finals(call):
     await eventually(lambda: call.succeeds("show_final", **day))
     final = await call("show_final", **day)
     assert [entry.member for entry in final.page.entries] == [NEAR, FAR]
-    assert (await call("show_final", **day, cached={final.hash})).page is None
+    assert (await call("show_final", **day, cached={final.tag})).page is None
     assert (await call("show_final_member", **day, member=FAR)).rank == 2
-    assert [each.hash for each in (await call("list_finals", board="daily")).finals] == [final.hash]
-    assert (await call("show_late", **day)).hash == final.hash
-    assert (await call("list_windows", board="daily")).windows[-1].final.hash == final.hash
+    assert [each.hash for each in (await call("list_finals", board="daily")).finals] == [final.tag]
+    assert (await call("show_late", **day)).hash == final.tag
+    assert (await call("list_windows", board="daily")).windows[-1].final.hash == final.tag
     export = await call("export_final", **day)
     assert b"".join([chunk async for chunk in export.lines]).count(b"\n") == 4
     assert FAR.encode() in (await call("read_export_chunk", **day, shard=0)).lines

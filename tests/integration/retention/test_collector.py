@@ -29,6 +29,7 @@ from agent.store.old_lists import old_chunk
 from agent.store.runs import garbage, sweep
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
+from tests.integration.fixtures.loops import running_loops
 from tests.integration.fixtures.ring_rig import (
     DAILY,
     DAY,
@@ -256,10 +257,11 @@ async def test_a_turn_drops_a_whole_window(tmp_path: Path) -> None:
         entries = [Entry(f"m{number}", add=1) for number in range(3 * DROP_CELLS)]
         await a.do(Write((Group("daily", entries, range(len(entries))),)))
         clock.ms = NOON + 3 * DAY
-        while await has(a, DAY_ID):
-            assert a.collector.counts.dropped == 0
-            await a.collector.turn()
-            await a.certifier.turn()
+        async with running_loops({"sorting": a.certifier.own.loop.run}, []):
+            while await has(a, DAY_ID):
+                assert a.collector.counts.dropped == 0
+                await a.collector.turn()
+                await a.certifier.turn()
         assert a.collector.counts.dropped == 3 * DROP_CELLS + 2  # its digest and its frozen mark
         assert await a.total("m0", "daily") == 1
 

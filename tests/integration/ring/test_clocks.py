@@ -125,7 +125,7 @@ async def test_a_clock_that_was_ahead_for_some_seconds_has_closed_nothing(three:
 async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset(
     shards: int,
 ) -> None:
-    """Also where the shard that writes definitions has no entries, and has closed nothing."""
+    """Also where the shard that writes definitions has no entries, and has closed no keys."""
     settings: dict[str, dict[str, Any]] = {
         "keeping": {"interval_s": 0.1, "clock_settle_s": 0.001},
         "ring": {"shards": shards},
@@ -136,7 +136,6 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         ring.change("a", "agent", "clock_shift_ms", 2 * DAY_MS)
         await ring.start("a")
         one = Three(ring, session)
-        # Empty shards close windows only if these get final standings.
         definition = {"rule": "sum", "windows": [{"name": "day", "certify": False}]}
         await send(session, ring["a"], "PUT", "/v1/boards/days", definition)
         entry = {"member": member, "add": 1, "key": "k", "at": now_ms() + 2 * DAY_MS}
@@ -158,9 +157,8 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         assert (await one.write("a", "days", **entry))[1]["code"] == "key_expired"
         del entry["key"]
         assert (await one.write("a", "days", **entry))[1]["code"] == "window_closed"
-        named = re.search(r"'days' until (\S+Z)", await one.alarms("a"))
-        assert named is not None
-        ahead_ms = time_ms(named[1], now_ms() + 3 * DAY_MS) - now_ms()
+        named = re.findall(r"'days' until (\S+Z)", await one.alarms("a"))  # by each shard
+        ahead_ms = time_ms(max(named), now_ms() + 3 * DAY_MS) - now_ms()
         assert 2 * DAY_MS - 2 * HOUR_MS < ahead_ms < 2 * DAY_MS, "the end of its last closed hour"
 
         await send(session, ring["a"], "POST", "/v1/boards/days/reset")
