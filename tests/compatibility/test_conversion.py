@@ -2,14 +2,17 @@
 
 import json
 import lzma
+import shutil
 import sqlite3
 from contextlib import ExitStack, closing
 from functools import partial
+from itertools import pairwise
 
 import pytest
 from click.testing import CliRunner
 
 from cluster.cli import main
+from cluster.commands.final_export import ExportError, verify
 from cluster.commands.terminal import CommandError
 from tests.compatibility import finals_history as history
 from tests.compatibility.agent_process import FINALS, ROOT, Agent, export_release, unpack, wait_for
@@ -17,12 +20,15 @@ from tests.compatibility.finals_history import BOARDS, FRIDAY, MONDAY, NAMES, TH
 from tests.compatibility.record_finals import LAST_RELEASE
 
 
+def recorded_exports(scenario):
+    document = lzma.decompress((FINALS / LAST_RELEASE / f"{scenario}.json.xz").read_bytes())
+    return json.loads(document)["responses"][LAST_RELEASE]["exports"]
+
+
 def recorded(agent, scenario):
     """Give an agent a recorded data folder; returns the exports that the release served."""
-    source = FINALS / LAST_RELEASE / f"{scenario}.tar.xz"
-    unpack(source, agent.data_dir)
-    document = json.loads(lzma.decompress(source.with_name(f"{scenario}.json.xz").read_bytes()))
-    return document["responses"][LAST_RELEASE]["exports"]
+    unpack(FINALS / LAST_RELEASE / f"{scenario}.tar.xz", agent.data_dir)
+    return recorded_exports(scenario)
 
 
 def assert_served(agent, exports):
@@ -63,13 +69,40 @@ def test_conversion_resumes_after_a_kill_and_must_precede_a_split(tmp_path):
         assert_served(agent, exports)
 
 
-def test_first_split_converts_the_standings_of_a_stopped_release(tmp_path):
+def test_first_split_converts_a_stopped_release_and_a_backup_holds_its_lists(tmp_path):
     with Agent(tmp_path, "eu", noon(THURSDAY), shards=2) as agent:
         exports = recorded(agent, "one-shard")
         assert split(agent).exit_code == 0
         agent.start()
         assert_served(agent, exports)
         assert old_chunks(agent) == 0
+        files = f"{tmp_path / 'eu.backup'} --config {agent.config}"
+        assert CliRunner().invoke(main, f"backup {files}").exit_code == 0
+        agent.stop()
+        shutil.rmtree(agent.data_dir)
+        assert CliRunner().invoke(main, f"restore {files}").exit_code == 0
+        agent.start()
+        assert_served(agent, exports)
+
+
+def test_old_export_with_the_best_rows_of_two_shards_swapped_is_rejected(tmp_path):
+    """Its hashes cover only the order within each shard."""
+    exports = recorded_exports("two-shards")
+    header, *lines, end = exports[f"{history.final('points', MONDAY)}?generation=0&format=jsonl"]
+    rows = [*map(json.loads, lines)]
+    at = next(
+        at
+        for at, (above, below) in enumerate(pairwise(rows))
+        if above["shard"] != below["shard"] and above["score"] != below["score"]
+    )
+    above, below = rows[at : at + 2]
+    rows[at] = below | {"row": above["row"], "rank": above["rank"]}
+    rows[at + 1] = above | {"row": below["row"], "rank": below["rank"]}
+    edited = [json.dumps(row, separators=(",", ":"), ensure_ascii=False) for row in rows]
+    file = tmp_path / "final.jsonl"
+    file.write_text("\n".join([header, *edited, end, ""]))
+    with pytest.raises(ExportError, match="not in rank order"):
+        verify(file)
 
 
 def test_sharded_ring_pauses_certification_until_every_agent_is_upgraded(tmp_path):
