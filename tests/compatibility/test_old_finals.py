@@ -91,7 +91,10 @@ def ids(items):
 
 
 def test_pages_are_unchanged(upgraded):
-    assert_same_documents(upgraded.agent, upgraded.responses[LAST_RELEASE]["pages"])
+    pages = upgraded.responses[LAST_RELEASE]["pages"]
+    for url, page in pages.items():  # late changes are counted in the background
+        wait_for(lambda url=url: history.read(upgraded.agent, url)["late"], page["late"])
+    assert_same_documents(upgraded.agent, pages)
 
 
 def test_lookups_are_unchanged(upgraded):

@@ -4,6 +4,9 @@ import json
 
 import pytest
 
+from agent.boards.definition import Definition, check
+from agent.boards.windows.spec import WindowSpec
+from agent.replica.board_changes import Define
 from cluster.commands.final_export import ExportError, verify
 from tests.integration.api.test_api_auth import TOKENS, call
 from tests.integration.fixtures.api_finals_rig import (
@@ -214,9 +217,12 @@ async def test_commands_show_members_groups_and_the_feed(api):
 
 
 async def test_feed_item_of_a_window_that_was_defined_again_is_not_current(api):
+    """Only a region that lacks the first certificate accepts the second definition."""
+
     async def play(start, end):
-        season = {"name": "season:cup", "start": start, "end": end, "grace": "0s"}
-        await api.define("b", rule="sum", windows=[{"name": "all"}, season])
+        season = WindowSpec("season:cup", start=start, end=end, grace="0s")
+        definition = Definition(rule="sum", windows=(WindowSpec("all"), season))
+        await api.queue.submit(Define("b", check(definition)))
         await set_clock(api, start)
         await add(api, ann=1)
         await set_clock(api, end)
