@@ -25,6 +25,7 @@ from agent.errors import StoreError, words_of
 from agent.store.final_list import Held, IsErased, ListReader, Paced, write_list
 from agent.store.listed_members import ListedMembers
 from agent.store.lock import give, make_folder, sync_file, sync_folder
+from agent.store.open_lists import OpenLists
 
 FOLDER = "finals"
 UNFINISHED = "*.part"
@@ -101,7 +102,7 @@ class ListFolder:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.missing_bytes: Callable[[int], int] = lambda _size: 0
-        self._uri = folder.absolute().as_uri()
+        self._prefix, self._connections = f"{folder.absolute()}/", OpenLists()
         self._lock = threading.Lock()  # for changes of the folder
         self._windows: dict[str, dict[bytes, int]] = {}
         self._members = ListedMembers(folder / MEMBERS)
@@ -110,7 +111,8 @@ class ListFolder:
             self._windows.setdefault(tag, {})[bytes.fromhex(hash_)] = int(members)
 
     def close(self) -> None:
-        """Close the set of members."""
+        """Close all files."""
+        self._connections.release(permanently=True)
         self._members.close()
 
     def remove_unfinished(self) -> None:
@@ -151,9 +153,7 @@ class ListFolder:
         self, name: str, members: int, is_erased: IsErased = lambda _name: False
     ) -> Iterator[ListReader]:
         try:
-            with closing(
-                sqlite3.connect(f"{self._uri}/{name}?immutable=1&mode=ro", uri=True)
-            ) as db:
+            with self._connections.connection(self._prefix + name) as db:
                 yield ListReader(db, is_erased, members)
         except sqlite3.Error as error:
             if not (self.folder / name).exists():
@@ -172,6 +172,7 @@ class ListFolder:
             raise StoreError(f"{self.folder}: cannot be written: {words_of(error)}") from error
         finally:
             path.unlink(missing_ok=True)
+            self._connections.release()
 
     def add(
         self,
@@ -225,6 +226,7 @@ class ListFolder:
                         self.path(Held(space, hash_, members)).unlink(missing_ok=True)
                     except OSError as error:
                         raise StoreError(f"{self.folder}: {words_of(error)}") from error
+            self._connections.release()
             self._windows[_tag(space)] = {
                 hash_: members for hash_, members in self.of(space).items() if hash_ in hashes
             }
