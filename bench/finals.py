@@ -19,7 +19,7 @@ from agent.crdt.cell import Row, row_of
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.entry import rfc3339
 from bench import requests, workload
-from bench.background import RESULTS_PER_S, MixLoad
+from bench.background import MixLoad
 from bench.figures import Aim, Figure
 from bench.filling import state_in
 from bench.load import Clients, Load, LoadError
@@ -33,6 +33,8 @@ AGENT, BOARD, WINDOW = "bench", "cup", "season:0"
 SHARDS = 4
 HOUR_MS = 3_600_000
 POLL_S = 0.25
+BASELINE_S = 20.0
+RESULTS_PER_S = 100  # of the mix; four shards on two cores do not hold the 250 of `background`
 ROUNDS, NAMES = 3, 20_000
 RANK = f"/v1/boards/{BOARD}/entries/{{}}?window={WINDOW}"
 LOOKUP = f"/v1/boards/{BOARD}/windows/{WINDOW}/final/{{}}"
@@ -145,6 +147,9 @@ async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) 
     await workload.drain(load.agent)
     await call(load.agent.url + RANK.format(requests.member(0)))  # waits for the window's rebuild
     async with load.running():
+        began_s = time.monotonic()
+        await asyncio.sleep(BASELINE_S)
+        load.intervals["before certification"] = began_s, time.monotonic()
         await call(f"{load.agent.url}/v1/boards/{BOARD}", "PUT", _definition(end_ms, grace="0s"))
         await load.until("certification", partial(_is_certified, load.agent, players))
     return load
