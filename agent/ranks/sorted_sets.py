@@ -183,16 +183,7 @@ class SortedSets:
 
     async def require_write(self, shard: int, stamp: tuple[int, int]) -> bool:
         """Whether a shard's watermark covers a write. If so, nothing older is served again."""
-
-        async def fetch() -> list[dict[bytes, bytes]]:
-            ((client, _),) = await self._client.by_node([shard])
-            return await client.hashes([Keys(shard).watermark])
-
-        try:
-            (fields,) = await fetch()
-        except (RedisError, OSError, Unavailable) as error:
-            self._fail(error, fetch)
-        watermark = watermark_in(fields)
+        watermark = (await self._watermarks([shard]))[shard]
         if watermark is None or not watermark.covers(stamp):
             return False
         self._raise_floor(shard, Progress.of(watermark))
@@ -202,17 +193,27 @@ class SortedSets:
         """The other shards that have no ranks in Redis, which fails every read of all shards.
 
         Raises:
-            RedisError, OSError, Unavailable: Redis cannot be read.
+            Unavailable: Redis cannot be read within the time limit of a rank read.
         """
-        missing = []
-        others = [shard for shard in self.shards if shard != self.own]
-        for client, shards in await self._client.by_node(others):
-            hashes = await client.hashes([Keys(shard).watermark for shard in shards])
-            for shard, watermark in zip(shards, map(watermark_in, hashes), strict=True):
-                claim = watermark and watermark.claim
-                if not claim or (claim.ring, claim.region) != self.owners[shard]:
-                    missing.append(shard)
-        return sorted(missing)
+        watermarks = await self._watermarks([each for each in self.shards if each != self.own])
+        return sorted(
+            shard
+            for shard, watermark in watermarks.items()
+            if not watermark or (watermark.claim.ring, watermark.claim.region) != self.owners[shard]
+        )
+
+    async def _watermarks(self, shards: Sequence[int]) -> dict[int, Watermark | None]:
+        async def fetch() -> dict[int, Watermark | None]:
+            watermarks: dict[int, Watermark | None] = {}
+            for client, local in await self._client.by_node(shards):
+                hashes = await client.hashes([Keys(shard).watermark for shard in local])
+                watermarks |= zip(local, map(watermark_in, hashes), strict=True)
+            return watermarks
+
+        try:
+            return await fetch()
+        except (RedisError, OSError, Unavailable) as error:
+            self._fail(error, fetch)
 
     def _fail(self, error: Exception, read: Callable[[], Awaitable[object]]) -> NoReturn:
         """Have a failed read repeated in the background, and raise the client's error."""

@@ -6,8 +6,6 @@ import asyncio
 import sqlite3
 from collections.abc import Sequence
 
-from redis.exceptions import RedisError
-
 from agent.errors import Refused
 from agent.projection.status import Phase
 from agent.region.shard_client import Answer, Request, ShardCall
@@ -15,7 +13,6 @@ from agent.service.services import Services
 from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
-REDIS_LOOK_S = 1.0
 LEAVING_POLL_S = 0.2
 SHARD_READY = ShardCall[str, list[str]]("ready", str, list[str], is_read=True)
 SHARD_LEAVING = ShardCall[None, bool]("is_leaving", None, bool)
@@ -95,9 +92,8 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
 
 async def _region_rank_reasons(services: Services) -> list[str]:
     try:
-        async with asyncio.timeout(REDIS_LOOK_S):
-            missing = await services.ranks.sets.missing_shards()
-    except (RedisError, OSError, TimeoutError, Refused):
+        missing = await services.ranks.sets.missing_shards()
+    except Refused:
         return ["ranks: reads are failing"]
     return [f"ranks: shard {shard} is not in Redis" for shard in missing]
 
