@@ -294,6 +294,7 @@ def _build_collector(
         interval_s=peers.config.keeping.interval_s,
         shown=shown,
         missing_bytes=partial(missing_bytes, folder, free_min_bytes, local_shards),
+        wall_ms=peers.now_ms,
         awaited_seeds=peers.awaited_seeds,
     )
     peers.dropping = collector.dropping

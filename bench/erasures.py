@@ -58,7 +58,7 @@ class _Agent:
         """Erase names; returns the seconds until all are complete, and until all are purged."""
         queue = self.queue
         self._collector = collector = Collector(
-            queue, self._readers, _now_ms, 0.05, missing_bytes=lambda _: 0
+            queue, self._readers, _now_ms, 0.05, missing_bytes=lambda _: 0, wall_ms=_now_ms
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(collector.run())

@@ -41,6 +41,7 @@ from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import Look, SharedExpiry, look, passing_marks
 from agent.retention.eraser import Eraser
+from agent.retention.heard_time import HeardTime
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.readers import Readers
@@ -98,6 +99,7 @@ class Collector:
         shown: whether the region's Redis includes this agent's log up to an lsn; an erasure is
             confirmed only then.
         missing_bytes: how much more disk space temporary files of a given size need.
+        wall_ms: the clock by which agents report how far they have replicated.
 
     Attributes:
         shared_expiry: returns what the other shards let expire; None without shards.
@@ -112,11 +114,13 @@ class Collector:
         shown: Callable[[int], bool] = lambda _lsn: True,
         *,
         missing_bytes: Callable[[int], int],
+        wall_ms: Callable[[], int],
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._queue = queue
         self._readers = readers
         self._confirmed_ms = confirmed_ms
+        self._heard = HeardTime(wall_ms)
         self._interval_s = interval_s
         self.shared_expiry: Callable[[], SharedExpiry | None] = lambda: None
         self._awaited_seeds = awaited_seeds
@@ -207,6 +211,7 @@ class Collector:
         loop = asyncio.get_running_loop()
         began = loop.time()
         awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
+        heard_ms = self._heard.at(state, now_ms)
         self._look = due = await self._readers.read(
             lambda snapshot: look(
                 snapshot,
@@ -216,6 +221,7 @@ class Collector:
                 promises=promises,
                 shared=shared,
                 awaits_seeds=awaits_seeds,
+                heard_ms=heard_ms,
             )
         )
         self._rested_at = loop.time() + LOOK_REST_TIMES * (loop.time() - began)

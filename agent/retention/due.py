@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from agent.boards.catalog import BoardWindow
 from agent.boards.due_marks import DueMark, Holds, due_marks
 from agent.boards.finals import PASSING_KINDS, Final, certifiable, shared_series
 from agent.boards.windows.retention_marks import series_window_of
@@ -55,8 +56,15 @@ def look(
     promises: bool,
     shared: SharedExpiry | None = None,
     awaits_seeds: bool = False,
+    heard_ms: int | None = None,
 ) -> Look:
-    """Compare spaces with marks. `promises`: whether this agent may set marks now."""
+    """Compare spaces with marks.
+
+    Args:
+        promises: whether this agent may set marks now.
+        heard_ms: up to when it has all agents' writes, by default `now_ms`.
+    """
+    heard_ms = now_ms if heard_ms is None else heard_ms
     marks, agents = state.marks, state.ring.names()
     groups = [*marks.grouped(snapshot.spaces())]
     spaces = [group[0] for group in groups]
@@ -73,7 +81,7 @@ def look(
             state.vv,
             now_ms,
             Holds(
-                partial(_waiting, snapshot, spaces, state, now_ms, shared or SharedExpiry({})),
+                partial(_waiting, snapshot, spaces, state, heard_ms, shared or SharedExpiry({})),
                 {} if shared is None else {each: shared.limits.get(each, "") for each in series},
             ),
         )
@@ -109,20 +117,16 @@ def _waiting(
     snapshot: Snapshot,
     spaces: Sequence[bytes],
     state: State,
-    now_ms: int,
+    heard_ms: int,
     shared: SharedExpiry,
     series: bytes,
     upto: str,
 ) -> str:
-    """The oldest window of a series, up to `upto`, whose cells its final may still need.
-
-    Some agent has not certified it; or one that it was made without came back less than `keep` ago:
-    until then what it brought is listed as late, and a revision can take it in.
-    """
+    """The oldest window of a series, up to `upto`, whose cells its final may still need."""
     if state.shard:
         return ""  # shard 0 has decided
     collected = max(state.marks.collected(series), shared.expired.get(series, ""))
-    shape, agents, waiting = shape_prefix(series), state.ring.names(), []
+    shape, waiting = shape_prefix(series), []
     for space in (*spaces, *shared.windows):
         if not space.startswith(shape):
             continue
@@ -131,11 +135,22 @@ def _waiting(
             continue
         if not collected < place.window <= upto:
             continue
-        final, keep_ms = final_in(snapshot, space), placed.counted.series.keep_ms or 0
-        is_kept = now_ms < final.returned_ms + keep_ms or awaits_return(final, state)
-        if is_kept or not final.certified_by(agents):
+        if not has_expired(placed, final_in(snapshot, space), state, heard_ms):
             waiting.append(place.window)
     return min(waiting, default="")
+
+
+def has_expired(placed: BoardWindow, final: Final, state: State, now_ms: int) -> bool:
+    """Whether all agents have certified a window, and it can no longer be revised.
+
+    `keep` starts again when an excluded agent returns, so that a revision can include its entries.
+    An agent begins no revision after this time, and deletes the window only when it has all
+    agents' writes up to this time. A revision that was accepted therefore keeps its cells.
+    """
+    keep_ms = placed.counted.series.keep_ms
+    if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):
+        return False
+    return max(placed.closes_ms, final.returned_ms) + keep_ms <= now_ms
 
 
 def awaits_return(final: Final, state: State) -> bool:

@@ -21,6 +21,7 @@ from agent.finals.parts import Part, outdated_agents, stranded
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
 from agent.replica.final_marks import OverrideFinal
+from agent.retention.due import has_expired
 from agent.service.answers import answer_from, time_text
 from agent.service.bans import BY_CHARACTERS_MAX, checked_reason
 from agent.service.dispatch import Context, action
@@ -180,7 +181,8 @@ def _check(
             f"{requested.window} is not closed on this agent; it accepts entries until {closes}",
             hint="closing also requires a confirmed clock; see 'tallyring final'",
         )
-    if state.marks.collects(requested.space):
+    now_ms = services.board_now_ms()
+    if state.marks.collects(requested.space) or has_expired(placed, final, state, now_ms):
         raise _conflict(f"the entries of {requested.window} have expired")
     if requested.empty and not any(part.has_entries for part in others):
         raise _conflict(f"{requested.window} has no entries on this agent")

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 from functools import partial
+from itertools import product
 
 import pytest
 import pytest_asyncio
@@ -106,30 +107,69 @@ async def test_export_with_swapped_tied_winners_fails_verification(finals, tmp_p
         assert await exit_code(promoted, demoted) == 1, fields
 
 
+async def play_witness(finals, witness):
+    """Play an uncertified board, whose expiry shows that an agent has looked for expired days."""
+    for board, keep in ((witness, "2d"), (f"{witness}-early", "1h")):
+        await finals.board(board, window={"certify": False, "keep": keep})
+        await finals.play("a", board, SCORES)
+    await settled(finals.ring, flushed=True)
+
+
+async def acknowledged(finals, witness, day):
+    """Wait until the witness can expire in one region alone."""
+    await settled(finals.ring, flushed=True)
+    for name in ("a", "b"):
+        await expired(finals, name, f"{witness}-early", day)
+    await settled(finals.ring)
+
+
+async def expired(finals, name, board, day):
+    await eventually(lambda: not finals.cells_in(name, board, day), poll_s=POLL_S)
+
+
 @pytest.mark.parametrize("empty", [0, 1])
 async def test_expiry_waits_for_a_revision_in_an_empty_shard(finals, empty):
     board, witness = f"kept-{empty}", f"witness-{empty}"
-    for name in (board, witness):
-        await finals.board(name)
+    await finals.board(board)
+    await play_witness(finals, witness)
     expected = ranked(IN_SHARD[1 - empty])
     async with finals.parted("b"):  # an override also covers the empty shard
         await finals.play("a", board, IN_SHARD[1 - empty])
-        await finals.play("a", witness, SCORES)
         day = await finals.next_day()
         assert rows(await override(finals, "a", board, day, "b")) == expected
     await finals.final("b", board, day, version=1)
-    await finals.final("a", witness, day)
-    await settled(finals.ring)
+    await acknowledged(finals, witness, day)
     await finals.ring.stop("b")  # the revision waits for it
     assert (await finals.certify("a", board, day, revise=True))[0] == 200
     await finals.next_day(4)
-    await eventually(lambda: not finals.cells_in("a", witness, day), poll_s=POLL_S)
+    await expired(finals, "a", witness, day)
     assert finals.cells_in("a", board, day)
     await finals.ring.start("b")
     for name in ("a", "b"):
         assert rows(await finals.final(name, board, day, version=2)) == expected
     await finals.set_clock(finals.now)
-    await eventually(lambda: not finals.cells_in("a", board, day), poll_s=POLL_S)
+    await expired(finals, "a", board, day)
+
+
+async def test_expiry_waits_for_a_revision_that_has_not_replicated(finals):
+    for board in ("unheard", "too-late"):
+        await finals.board(board)
+        await finals.play("a", board, SCORES)
+    await play_witness(finals, "witness")
+    day = await finals.next_day()
+    for name, board in product("ab", ("unheard", "too-late")):
+        await finals.final(name, board, day)
+    await acknowledged(finals, "witness", day)
+    async with finals.parted("b"):
+        assert (await finals.certify("a", "unheard", day, revise=True))[0] == 200
+        await finals.next_day(4)
+        await expired(finals, "b", "witness", day)
+        assert finals.cells_in("b", "unheard", day)
+        status, problem = await finals.certify("a", "too-late", day, revise=True)
+        assert (status, problem["code"]) == (409, "final_conflict")
+    for name in ("a", "b"):
+        assert rows(await finals.final(name, "unheard", day, version=1)) == ranked(SCORES)
+    await expired(finals, "b", "too-late", day)
 
 
 async def test_conflict_stays_until_its_revision_exists(finals):
