@@ -22,7 +22,8 @@ from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.finals.certificates import Mode, certificate_answer
-from agent.service.finals.lookup import board_of, generation_of, prefix_of, window_stage
+from agent.service.finals.lookup import board_of, generation_of, window_stage
+from agent.service.finals.names import name_of, prefix_of
 from agent.service.services import Services
 from agent.store.finals import certified_spaces, final_in
 from agent.store.snapshot import SqliteSnapshot
@@ -149,7 +150,7 @@ async def _list_earlier(services: Services, request: ListWindows, generation: in
         for space in certified_spaces(snapshot, prefix_of(board, generation)):
             decoded = decode_space(space)
             if decoded is not None:
-                by_window[name_of_id(decoded.window), decoded.window] = space
+                by_window[name_of_id(decoded.window), name_of(snapshot, space)] = space
         ordered = sorted(by_window, key=lambda window: window[1], reverse=True)
         ordered.sort(key=lambda window: window[0])
         shown = [

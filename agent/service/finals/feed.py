@@ -12,14 +12,15 @@ from functools import partial
 
 import msgspec
 
-from agent.boards.finals import Certificate, Final
+from agent.boards.finals import Final
 from agent.crdt.space import decode_space
 from agent.finals.changes import Revision
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
 from agent.limits import PAGE_DEFAULT
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.certificates import Mode, certificate_answer
-from agent.service.finals.lookup import board_of, check_converted, space_of
+from agent.service.finals.lookup import board_of, check_converted
+from agent.service.finals.names import SEPARATOR, certified_as, name_of, prefix_of
 from agent.service.services import Services
 from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
 from agent.store.finals import certified_spaces, certified_versions, final_in
@@ -117,24 +118,24 @@ def _unlisted(spaces: list[bytes] | None, snapshot: SqliteSnapshot) -> list[Feed
     entries = []
     for space, version in sorted(first_ms, key=lambda each: (first_ms[each], each)):
         if not is_listed(snapshot.connection, id_ := feed_id(space, version)):
-            final = final_in(snapshot, space)
-            if (item := _item(space, final, final.certificate(version))) is not None:
+            item = _item(snapshot, space, final_in(snapshot, space), version)
+            if item is not None:
                 entries.append(FeedEntry(id_, item.board, msgspec.msgpack.encode(item)))
     return entries
 
 
 def _refreshed(snapshot: SqliteSnapshot, listed: FeedFinal) -> FeedFinal:
     """The present state of a listed item."""
-    found = space_of(snapshot, listed.board, listed.generation, listed.window, None)
-    if found is None:
-        return listed
-    space, final = found
-    if feed_id(space, listed.version).hex() != listed.id:  # the window was defined again
-        return msgspec.structs.replace(listed, current=False)
-    return _item(space, final, final.certificate(listed.version)) or listed
+    id_ = listed.window.partition(SEPARATOR)[0].encode()
+    finals = certified_as(snapshot, prefix_of(listed.board, listed.generation), id_)
+    for space, final in finals.items():
+        if feed_id(space, listed.version).hex() == listed.id:
+            return _item(snapshot, space, final, listed.version) or listed
+    return listed
 
 
-def _item(space: bytes, final: Final, certificate: Certificate | None) -> FeedFinal | None:
+def _item(snapshot: SqliteSnapshot, space: bytes, final: Final, version: int) -> FeedFinal | None:
+    certificate = final.certificate(version)
     if certificate is None or (window := decode_space(space)) is None:
         return None
     shown = certificate_answer(final, certificate)
@@ -142,7 +143,7 @@ def _item(space: bytes, final: Final, certificate: Certificate | None) -> FeedFi
         id=feed_id(space, certificate.version).hex(),
         board=window.board,
         generation=window.generation,
-        window=window.window,
+        window=name_of(snapshot, space),
         version=certificate.version,
         hash=shown.hash,
         mode=shown.mode,

@@ -13,16 +13,16 @@ from typing import NamedTuple
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Lack, Stage
 from agent.boards.finals import Certificate, Final, certifiable
-from agent.crdt.space import NO_SHAPE, Space, encode_space
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
 from agent.finals.steps import gets_final, waits
 from agent.replica.state import State
 from agent.service.dispatch import Request
+from agent.service.finals.names import SEPARATOR, certified_as, prefix_of, suffix_of
 from agent.service.services import Services
 from agent.store.final_list import Held
-from agent.store.finals import final_in, shapes_said
+from agent.store.finals import final_in
 from agent.store.snapshot import SqliteSnapshot
 
 LACKS = {
@@ -64,11 +64,12 @@ class RequestedFinal:
 
 
 class FinalName(NamedTuple):
-    """A window of one generation of a board, as a request names it."""
+    """A window of one generation of a board, as a request names it; see names.py."""
 
     board: str
     generation: int
     window: str
+    suffix: str
 
 
 class FinalRequest(Request, kw_only=True):
@@ -116,22 +117,18 @@ def board_of(services: Services, name: str) -> Board:
     return catalog.find(name) or catalog.board(name)
 
 
-def prefix_of(board: str, generation: int) -> bytes:
-    """The common prefix of all spaces of a board's generation."""
-    return encode_space(Space(board, generation, NO_SHAPE, ""))[: -len(NO_SHAPE)]
-
-
 def name_of_final(services: Services, request: FinalRequest) -> FinalName:
     """Resolve the request's board and generation, or raise NotFound.
 
     A window's name becomes its ID here.
     """
-    board, window = board_of(services, request.board), request.window
+    board = board_of(services, request.board)
+    window, separator, shape = request.window.partition(SEPARATOR)
     generation = generation_of(board, request.generation)
     if generation == board.generation and board.definition is not None:
         with suppress(NotFound):  # it may still have a certificate
             window = board.resolve(window, services.board_now_ms()).id
-    return FinalName(board.name, generation, window)
+    return FinalName(board.name, generation, window, separator + shape)
 
 
 async def find_final(services: Services, request: FinalRequest) -> RequestedFinal:
@@ -141,7 +138,7 @@ async def find_final(services: Services, request: FinalRequest) -> RequestedFina
 
 async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     """Find a window and its final in this shard, certified or not; or raise NotFound."""
-    catalog, (_, generation, text) = services.queue.state.catalog, name
+    catalog, (_, generation, text, suffix) = services.queue.state.catalog, name
     board = catalog.find(name.board) or catalog.board(name.board)
     placed, refused = None, None
     if generation == board.generation:
@@ -153,10 +150,14 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     window = text if placed is None else placed.window.id
 
     def read(snapshot: SqliteSnapshot) -> RequestedFinal | None:
-        located = space_of(snapshot, board.name, generation, window, placed)
-        if located is None:
+        prefix = prefix_of(board.name, generation)
+        finals = certified_as(snapshot, prefix, window.encode(errors="replace"))
+        if placed is not None and placed.space not in finals:
+            finals[placed.space] = final_in(snapshot, placed.space)
+        space = next((each for each in finals if not suffix or suffix_of(each) == suffix), None)
+        if space is None:
             return None
-        space, final = located
+        final = finals[space]
         if not gets_final(space, snapshot.state):
             final = final.ended()
         empty = space not in snapshot.spaces_of(space)
@@ -167,8 +168,8 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
         check_converted(services, b"")
         raise refused or NotFound(
             "unknown_window",
-            f"window: no final standings for {window[:80]!r} in generation {generation} of board"
-            f" {board.name!r}",
+            f"window: no final standings for {(window + suffix)[:80]!r} in generation {generation}"
+            f" of board {board.name!r}",
             hint="GET /v1/boards/{board}/windows?generation= lists the certified windows",
         )
     return requested
@@ -182,31 +183,6 @@ def check_converted(services: Services, space: bytes) -> None:
             "the final standings of an older version are being converted",
             hint="retry in a second; every shard of the region must be running this version",
         )
-
-
-def space_of(
-    snapshot: SqliteSnapshot, board: str, generation: int, window: str, placed: BoardWindow | None
-) -> tuple[bytes, Final] | None:
-    """The window's space and its final, from the board or from certificates alone.
-
-    A window of one id may have been certified in several shapes of a generation (one was left out
-    of the definition and added anew in another zone): then the one that was certified last.
-    """
-    present = None
-    if placed is not None:
-        present = placed.space, final_in(snapshot, placed.space)
-        if present[1].in_force is not None:
-            return present
-    certified = []
-    for shape in shapes_said(snapshot, prefix_of(board, generation)):
-        space = shape + window.encode(errors="replace")
-        final = final_in(snapshot, space)
-        if final.certificates:
-            certified.append((max(ms for ms, _ in final.certificates.values()), space, final))
-    if certified:
-        _, space, final = max(certified, key=lambda each: each[:2])
-        return space, final
-    return present
 
 
 async def certificate_of(

@@ -10,6 +10,7 @@ from agent.finals.shard_calls import PartQuery
 from agent.finals.steps import closed_windows, waits
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
+from agent.service.finals.names import name_of
 from agent.store.finals import final_in
 from agent.store.snapshot import SqliteSnapshot
 
@@ -40,18 +41,19 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
     await certifier.survey_shards()
     state, elsewhere = services.queue.state, certifier.others.windows()
 
-    def read(snapshot: SqliteSnapshot) -> dict[bytes, Final]:
+    def read(snapshot: SqliteSnapshot) -> dict[bytes, tuple[str, Final]]:
         spaces = closed_windows(elsewhere.union(snapshot.spaces()), state)
-        finals = {space: final_in(snapshot, space) for space in spaces}
-        return {space: final for space, final in finals.items() if not final.certified_by(())}
+        return {
+            space: (name_of(snapshot, space), final)
+            for space in spaces
+            if not (final := final_in(snapshot, space)).certified_by(())
+        }
 
     finals, windows = await services.readers.read(read), []
     parts = await certifier.others.parts([*map(PartQuery, finals)])
-    for (space, final), others in zip(finals.items(), parts, strict=True):
+    for (space, (name, final)), others in zip(finals.items(), parts, strict=True):
         if (placed := state.catalog.placed(space)) is not None:
             deadline = None if final.version else time_text(deadline_ms(space, state))
             waits_for = [*waits(space, final, state, others).agents]
-            windows.append(
-                PendingWindowAnswer(placed.board.name, placed.window.id, waits_for, deadline)
-            )
+            windows.append(PendingWindowAnswer(placed.board.name, name, waits_for, deadline))
     return PendingWindowsAnswer(sorted(windows, key=lambda each: (each.board, each.window)))

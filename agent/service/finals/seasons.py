@@ -6,7 +6,8 @@ from agent.boards.catalog import Board
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.space import decode_space
 from agent.errors import Conflict
-from agent.service.finals.lookup import check_converted, prefix_of
+from agent.service.finals.lookup import check_converted
+from agent.service.finals.names import prefix_of
 from agent.service.services import Services
 from agent.store.finals import certified_spaces
 

@@ -76,6 +76,39 @@ async def test_name_of_a_certified_season_cannot_be_used_again(finals):
     assert await payable(finals, "a", "seasons") == [0]
 
 
+async def test_season_that_is_added_again_during_a_partition_has_two_readable_lists(finals):
+    def with_season():
+        bounds = {"start": at(days=finals.days, hours=1), "end": at(days=finals.days, hours=3)}
+        return {"rule": "sum", "windows": [{"name": "all"}, {"name": "season:cup", **bounds}]}
+
+    await finals.define("twice", **with_season())
+    await finals.set_clock(at(days=finals.days, hours=2))
+    await finals.play("a", "twice", {"ann": 9})
+    async with finals.parted("c"):
+        await finals.next_day()
+        first = standings(await override(finals, "a", "twice", "season:cup", "c"))
+        for body in ({"rule": "sum", "windows": [{"name": "all"}]}, with_season()):
+            await finals.send("c", "PUT", "/v1/boards/twice", body)
+    await settled(finals.ring)
+    await finals.set_clock(at(days=finals.days, hours=2))
+    await finals.play("c", "twice", {"bob": 7})
+    await finals.next_day()
+
+    async def offered(name):
+        feed = await finals.send(name, "GET", "/v1/finals?board=twice")
+        return [item["window"] for item in feed["finals"] if item["current"]]
+
+    async def count(name):
+        return len(await offered(name))
+
+    for name in REGIONS:
+        await eventually(partial(count, name), equals=2, poll_s=POLL_S)
+        plain, other = sorted(await offered(name))
+        assert plain == "season:cup"
+        assert standings(await finals.final(name, "twice", plain)) == first
+        assert rows(await finals.final(name, "twice", other)) == [("bob", 7)]
+
+
 @pytest.mark.parametrize(
     ("board", "method", "path", "change"),
     [
