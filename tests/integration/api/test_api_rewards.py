@@ -216,7 +216,7 @@ async def test_commands_show_members_groups_and_the_feed(api):
     assert "no new" in await cli.says("finals", "--cursor", feed["next"])
 
 
-async def test_feed_item_of_a_window_that_was_defined_again_is_not_current(api):
+async def test_feed_offers_both_lists_of_a_window_that_was_defined_again(api):
     """Only a region that lacks the first certificate accepts the second definition."""
 
     async def play(start, end):
@@ -228,10 +228,11 @@ async def test_feed_item_of_a_window_that_was_defined_again_is_not_current(api):
         await set_clock(api, end)
 
     async def listed():
-        return [each["current"] for each in (await api.get("/v1/finals")).body["finals"]]
+        finals = (await api.get("/v1/finals")).body["finals"]
+        return [each["window"][:11] for each in finals if each["current"]]
 
     await play("2026-11-30T13:00:00Z", "2026-11-30T14:00:00Z")
-    await eventually(listed, equals=[True])
+    await eventually(listed, equals=["season:cup"])
     await api.define("b", rule="sum", windows=[{"name": "all"}])
     await play("2026-11-30T15:00:00Z", "2026-11-30T16:00:00Z")
-    await eventually(listed, equals=[False, True])
+    await eventually(listed, equals=["season:cup", "season:cup~"])

@@ -19,12 +19,14 @@ from agent.finals.handover import Handover
 from agent.finals.making import ListMaker
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
+from agent.replica.collection import SetRetentionMarks
 from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import SetBan
 from agent.replica.received import Import
 from agent.replica.ring_changes import ChangeAgent
+from agent.retention.due import look
 from agent.store.backup import opened
 from agent.store.lock import DATABASE
 from agent.store.snapshot import SqliteSnapshot
@@ -260,7 +262,7 @@ async def test_a_final_is_certified_while_members_are_banned(
 
 
 async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -> None:
-    """It was begun while the regions were cut off, and can't be made any more."""
+    """Version 0.3 collects a window without waiting to hear of a revision."""
     async with ring_of(tmp_path, ("a", "b")) as ring:
         await with_cup(ring)
         a = ring.agents["a"]
@@ -273,9 +275,12 @@ async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -
         await a.do(OverrideFinal(space, 1, (), "late results", "op"))
         await ring.stop("a")
         ring.clock.ms = CLOSED + 3 * DAY
-        for name in "ba":  # b does not know of the revision
-            await ring.start(name)
-            await ring.all(lambda agent: agent.queue.state.marks.collects(space))
+        b = await ring.start("b")
+        state = b.queue.state
+        due = await b.readers.read(lambda its: look(its, state, ring.clock.ms, (), promises=True))
+        await b.do(SetRetentionMarks(tuple(due.due_marks)))
+        await ring.start("a")
+        await ring.all(lambda agent: agent.queue.state.marks.collects(space))
         c = await ring.start("c")
         await eventually(lambda: c.queue.state.catalog.find("cup"))
 
