@@ -145,7 +145,7 @@ def has_expired(placed: BoardWindow, final: Final, state: State, now_ms: int) ->
 
     `keep` starts again when an excluded agent returns, so that a revision can include its entries.
     An agent begins no revision after this time, and deletes the window only when it has all
-    agents' writes up to this time. A revision that was accepted therefore keeps its cells.
+    agents' writes up to this time. A revision that was committed by then keeps its cells.
     """
     keep_ms = placed.counted.series.keep_ms
     if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):

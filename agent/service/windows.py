@@ -132,11 +132,15 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
         for id_ in listed[offset : offset + request.limit]
         if (placed := _placed(board, id_, now_ms)) is not None
     ]
-    finals = await services.readers.read(
-        lambda snapshot: [final_in(snapshot, _certified_space(placed)) for placed in page]
-    )
+
+    def read_final(snapshot: SqliteSnapshot, placed: BoardWindow) -> tuple[str, Final]:
+        final = final_in(snapshot, space := _certified_space(placed))
+        return name_of(snapshot, space) if final.certificates else placed.window.id, final
+
+    finals = await services.readers.read(lambda snapshot: [read_final(snapshot, p) for p in page])
     shown = [
-        _state(services, placed, final, now_ms) for placed, final in zip(page, finals, strict=True)
+        msgspec.structs.replace(_state(services, placed, final, now_ms), window=name)
+        for placed, (name, final) in zip(page, finals, strict=True)
     ]
     return WindowsAnswer(board.name, generation, shown, offset, len(listed))
 

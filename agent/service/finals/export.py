@@ -30,6 +30,7 @@ from agent.service.dispatch import Context, Request, action, run_in
 from agent.service.finals.certificates import certificate_answer
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version, is_cached
+from agent.service.finals.names import SEPARATOR
 from agent.shards import ring_name
 from agent.store.final_list import ListReader, Summary
 
@@ -105,7 +106,7 @@ async def export_final(context: Context, request: ExportFinal) -> Export:
         for start in range(_chunk_end(offset), head.members, CHUNK_ROWS):
             pinned = ExportFinal(
                 board=head.board,
-                window=head.window,
+                window=head.window + "".join(request.window.partition(SEPARATOR)[1:]),
                 generation=head.generation,
                 version=head.version,
                 expected=frozenset({head.hash}),
@@ -165,7 +166,7 @@ def _header(
         ring=ring,
         board=requested.board.name,
         generation=requested.generation,
-        window=requested.window,
+        window=requested.window.partition(SEPARATOR)[0],  # verifiers compare it with the space
         space=requested.space.hex(),
         version=certificate.version,
         hash=shown.hash,

@@ -46,7 +46,8 @@ CLOSES = (
 class RequestedFinal:
     """The final of the window that a request names, as far as this agent knows it.
 
-    space: of the window. placed: where the board has it now; None where it has it no more.
+    window: its name, which may have a suffix. space: of the window.
+    placed: where the board has it now; None where it has it no more.
     empty: nothing is counted in the window in this shard.
     """
 
@@ -161,7 +162,7 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
         if not gets_final(space, snapshot.state):
             final = final.ended()
         empty = space not in snapshot.spaces_of(space)
-        return RequestedFinal(board, generation, window, space, placed, final, empty)
+        return RequestedFinal(board, generation, window + suffix, space, placed, final, empty)
 
     requested = await services.readers.read(read)
     if requested is None:

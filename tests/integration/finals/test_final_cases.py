@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 import pytest_asyncio
 
+from cluster.commands.final_export import verify
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.final_cases_rig import (
@@ -76,7 +77,7 @@ async def test_name_of_a_certified_season_cannot_be_used_again(finals):
     assert await payable(finals, "a", "seasons") == [0]
 
 
-async def test_season_that_is_added_again_during_a_partition_has_two_readable_lists(finals):
+async def test_season_that_is_added_again_during_a_partition_has_two_lists(finals, tmp_path):
     def with_season():
         bounds = {"start": at(days=finals.days, hours=1), "end": at(days=finals.days, hours=3)}
         return {"rule": "sum", "windows": [{"name": "all"}, {"name": "season:cup", **bounds}]}
@@ -91,7 +92,8 @@ async def test_season_that_is_added_again_during_a_partition_has_two_readable_li
             await finals.send("c", "PUT", "/v1/boards/twice", body)
     await settled(finals.ring)
     await finals.set_clock(at(days=finals.days, hours=2))
-    await finals.play("c", "twice", {"bob": 7})
+    second = {f"m{number}": number + 1 for number in range(1_001)}  # more than one chunk
+    await finals.play("c", "twice", second)
     await finals.next_day()
 
     async def offered(name):
@@ -106,7 +108,12 @@ async def test_season_that_is_added_again_during_a_partition_has_two_readable_li
         plain, other = sorted(await offered(name))
         assert plain == "season:cup"
         assert standings(await finals.final(name, "twice", plain)) == first
-        assert rows(await finals.final(name, "twice", other)) == [("bob", 7)]
+        final = await finals.final(name, "twice", other, "limit=3")
+        assert (final["window"], rows(final)) == (other, ranked(second)[:3])
+        assert (await finals.listed(name, "twice", other))["final"]["members"] == len(second)
+    export = tmp_path / "second.jsonl"
+    await Cli(finals.ring["b"]).says("final", "twice", other, "--output", export)
+    assert verify(export).header.hash == final["certificate"]["hash"]
 
 
 @pytest.mark.parametrize(
