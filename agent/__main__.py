@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 
 from agent.errors import ConfigError, StoreError
-from agent.supervisor import CANNOT_START, run
+from agent.processes import CANNOT_START
+from agent.supervisor import run
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -34,10 +34,12 @@ from agent.projection.projector import Projector
 from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
+from agent.ranks.sorted_sets import OwnShard
 from agent.region.known_regions import share_regions
-from agent.region.merged_ranks import MergedRanks
+from agent.region.merged_ranks import region_ranks
 from agent.region.profiles import ProfileLookup
 from agent.region.shard_client import Shards
+from agent.region.standings import Standings
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
@@ -143,9 +145,11 @@ def assemble(
     exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, finals)
     services = Services(
         config=config,
+        secrets=secrets,
         queue=queue,
         readers=readers,
         ranks=ranks,
+        standings=Standings(readers, shards, ranks),
         projector=projector,
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
@@ -232,8 +236,8 @@ def _build_ranks(
     """The region's shards, and the rank reads over all of them."""
     shards = Shards(peers.config, peers.secrets.current, local_shards)
     stack.push_async_callback(shards.close)
-    parts = peers.config, rank_store.reads, peers.readers, projector, rank_store.replica
-    return shards, Ranks(*parts) if shards.count == 1 else MergedRanks(shards, *parts)
+    own = OwnShard(peers.readers, projector)
+    return shards, region_ranks(shards, peers.config, rank_store, own, projector)
 
 
 def _build_repair(

@@ -183,8 +183,7 @@ class Config:
     @property
     def listen(self) -> tuple[str, int]:
         """Host and port of the HTTP server."""
-        host, _, port = self.agent.listen.rpartition(":")
-        return host.strip("[]"), int(port)
+        return parse_listen("agent.listen", self.agent.listen)
 
     @property
     def advertise(self) -> str:
@@ -307,9 +306,7 @@ def _check(config: Config) -> None:
                 f"invalid name {name!r}: use 1 to {AGENT_NAME_BYTES_MAX} characters from A-Z a-z"
                 " 0-9 . _ -, starting with a letter or digit",
             )
-    host, _, port = config.agent.listen.rpartition(":")
-    if not host or not port.isdecimal() or int(port) >= 2**16:
-        raise ConfigError("agent.listen", f"expected HOST:PORT, got {config.agent.listen!r}")
+    parse_listen("agent.listen", config.agent.listen)
     for field_name, url in (
         ("ring.advertise", config.advertise),
         *((f"ring.seeds[{i}]", seed) for i, seed in enumerate(config.ring.seeds)),
@@ -345,6 +342,14 @@ def _check(config: Config) -> None:
             f"expected debug, info, warning or error, got {config.agent.log_level!r}",
         )
     _check_positive(config)
+
+
+def parse_listen(field_name: str, text: str) -> tuple[str, int]:
+    """The host and port in HOST:PORT; ConfigError names the field."""
+    host, _, port = text.rpartition(":")
+    if not host or not port.isdecimal() or int(port) >= 2**16:
+        raise ConfigError(field_name, f"expected HOST:PORT, got {text!r}")
+    return host.strip("[]"), int(port)
 
 
 def _check_positive(config: Config) -> None:

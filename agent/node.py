@@ -83,15 +83,19 @@ def prepare(config: Config, path: Path) -> None:
     """Set up this process and its log, and warn of secrets in files that everybody can read."""
     os.umask(UMASK)
     _configure_logging(config.agent.log_level)
+    with_password = path if "@" in config.redis.url else None
+    secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
+    for file in exposed(secrets):
+        log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
+
+
+def warn_of_agent_settings(config: Config) -> None:
+    """Log the settings that may keep an agent from its data or its peers."""
     for event, detail in config.warnings:
         log.warning(event, detail=detail)
     if config.advertises_wildcard:
         hint = "set ring.advertise to a URL that peers can reach before adding another agent"
         log.warning("advertise_missing", url=config.advertise, hint=hint)
-    with_password = path if "@" in config.redis.url else None
-    secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
-    for file in exposed(secrets):
-        log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
 
 
 def run_agent(config: Config, local_shards: Sequence[int]) -> bool:
@@ -99,13 +103,19 @@ def run_agent(config: Config, local_shards: Sequence[int]) -> bool:
 
     `local_shards` are all shards of this machine. Returns whether the agent has left the ring.
     """
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
+    tune_interpreter()
     return event_loop.run(_run_until_stopped(config, local_shards))
 
 
-async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> bool:
+def tune_interpreter() -> None:
+    """Set the thread switch interval and the garbage collector for serving requests."""
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+
+
+def cancel_on_signals() -> None:
+    """Let SIGTERM and SIGINT cancel the current task."""
     running = asyncio.current_task()
     assert running is not None
 
@@ -115,6 +125,10 @@ async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> boo
 
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop)
+
+
+async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> bool:
+    cancel_on_signals()
     failure: StoreError | None = None
     left = asyncio.Event()
     try:
@@ -142,6 +156,25 @@ class _Opened(NamedTuple):
     tracing: Tracing | None
 
 
+async def start_server(
+    stack: AsyncExitStack,
+    config: Config,
+    listeners: Sequence[socket.socket],
+    tracing: Tracing | None,
+) -> tuple[AgentServer, web.ServerRunner]:
+    """Accept connections until `stack` closes. Requests wait for the server's `serve`."""
+    server = AgentServer(config.api.origins, tracing)
+    runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_S)
+    stack.push_async_callback(runner.cleanup)
+    await runner.setup()
+    for listener in listeners:
+        if config.tls.cert_file:
+            await TlsSite(runner, listener, tls_of(config.tls)).start()
+        else:
+            await web.SockSite(runner, listener, backlog=LISTEN_BACKLOG).start()
+    return server, runner
+
+
 async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Opened:
     """Lock the data folder, listen, and settle which identity this agent has."""
     tracing = start_tracing(config.name)
@@ -161,15 +194,7 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     settle_ms = round(config.keeping.clock_settle_s * 1000)
     clock = RingClock(_machine_clock(config), monotonic_ms, settle_ms)
     fresh = partial(_fresh_identity, config, clock)
-    server = AgentServer(config.api.origins, tracing)
-    runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_S)
-    stack.push_async_callback(runner.cleanup)
-    await runner.setup()
-    for listener in listeners:
-        if config.tls.cert_file:
-            await TlsSite(runner, listener, tls_of(config.tls)).start()
-        else:
-            await web.SockSite(runner, listener, backlog=LISTEN_BACKLOG).start()
+    server, runner = await start_server(stack, config, listeners, tracing)
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
     server.tell("joining the ring")
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from agent.config import Config
 
+NO_SHARD = -1  # in place of a shard's number: a reader has none, and some steps need none
 OF_SHARD = "~"  # not in the name of a ring: what follows it says which shard, of how many
 
 
@@ -66,7 +67,7 @@ def files_of(config: Config, file: Path) -> list[tuple[Config, Path]]:
 
 def name_of_shard(ring: str, shard: int, shards: int) -> str:
     """The name of a shard's ring, by that of the whole ring or of one of its shards."""
-    return f"{ring_name(ring)}{OF_SHARD}{shard}.{shards}"
+    return ring if shards == 1 else f"{ring_name(ring)}{OF_SHARD}{shard}.{shards}"
 
 
 def ring_name(name: str) -> str:

@@ -42,6 +42,7 @@ COMMANDS = {
     "Ring": {
         "status": ("status.status", "Check ring health and suggest fixes."),
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),
+        "reader": ("reader.reader", "Run a stateless server for rank reads."),
         "ring": ("ring.ring", "Inspect and manage the ring's agents."),
         "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
         "backup": ("backup.backup", "Back up a running or stopped agent."),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, get_type_hints
 
 from aiohttp import web
 
@@ -20,17 +20,20 @@ from agent.api.http.bodies import (
 from agent.api.http.response import Response
 from agent.api.http.route import Route
 from agent.api.http.shares import Holding, Shares
-from agent.service.dispatch import Request, dispatch
-from agent.service.services import Services
+from agent.service.dispatch import Action, Request, dispatch
+from agent.service.services import RankServices, Services
 from agent.service.tokens import LOOPBACK, Token
 
 
 @dataclass(slots=True, eq=False)
-class Call:
-    """An authorized HTTP request, with its decoded path variables and query."""
+class RankCall:
+    """An authorized HTTP request, with its decoded path variables and query.
+
+    Readers serve the routes whose adapters need only this, and forward the others.
+    """
 
     frontend: Frontend
-    services: Services
+    services: RankServices
     route: Route
     request: web.BaseRequest
     caller: Token
@@ -76,3 +79,17 @@ class Call:
     ) -> Response:
         """The response that carries an answer, as JSON or msgpack."""
         return answer_to(self.request, answer, status, headers)
+
+
+class Call(RankCall):
+    """A request that only agents serve."""
+
+    __slots__ = ()
+    services: Services
+
+
+def runs_on_readers(route: Route) -> bool:
+    """Whether a route's adapter and action are declared to need only what a reader has."""
+    if route.adapter is not None and Call in get_type_hints(route.adapter).values():
+        return False
+    return not isinstance(route.target, Action) or route.target.runs_on_readers

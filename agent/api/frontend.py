@@ -7,22 +7,22 @@ from agent.api.http.shares import Shares
 from agent.api.live_channels import Live
 from agent.api.page_cache import TopPages
 from agent.limits import BODIES_BYTES_MAX, EXPORTS_MAX, PEER_BODIES_BYTES_MAX
-from agent.service.services import Services
+from agent.service.services import RankServices
 
 
 class Frontend:
-    """An agent's services with the authentication, caches and quotas of its HTTP API.
+    """A process's services with the authentication, caches and quotas of its HTTP API.
 
     live: the caller runs `live.run()` for as long as it serves requests.
     bodies, peer_bodies: the bytes that unfinished requests hold. exports: those in progress.
     """
 
-    def __init__(self, services: Services) -> None:
-        config, secrets = services.config, services.peers.secrets.current
+    def __init__(self, services: RankServices) -> None:
+        config, secrets = services.config, services.secrets.current
         self.services = services
         self.auth = Auth(services.tokens, secrets, config.agent.region, config.ring.name)
         self.top = TopPages(services.overload)
-        self.live = Live(services.overload, services.shards.count)
+        self.live = Live(services.overload, services.ranks.sets.watermarks, services.shards.count)
         self.bodies = Shares("buffered request bytes", BODIES_BYTES_MAX)
         self.peer_bodies = Shares("buffered peer message bytes", PEER_BODIES_BYTES_MAX)
         self.exports = Shares("exports", EXPORTS_MAX)

@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 
-from agent.api.call import Call
+from agent.api.call import RankCall
 from agent.api.http.bodies import JSON, encode
 from agent.api.http.connections import send
 from agent.api.http.response import Stream
@@ -32,7 +32,7 @@ from agent.service.dispatch import RankRead, dispatch
 from agent.service.groups import ranks_within
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import find_window, page_answer
-from agent.service.services import Services
+from agent.service.services import RankServices
 from agent.service.tokens import Token
 
 KEEP_ALIVE_S = 15.0  # a comment where nothing is sent for so long: proxies close idle connections
@@ -50,11 +50,11 @@ class LiveUrlAnswer(msgspec.Struct):
     expires_at: str
 
 
-async def make_live_url(call: Call) -> LiveUrlAnswer:
+async def make_live_url(call: RankCall) -> LiveUrlAnswer:
     """Create a short-lived stream URL that needs no Authorization header."""
     board, window = await _find_board(call), call.query["window"]
     end_s = call.services.now_ms() // 1000 + LIVE_URL_S
-    secret = call.services.peers.secrets.current()[0]
+    secret = call.services.secrets.current()[0]
     given = {name: call.query[name] for name in ("limit", "window", "group")}
     query = {name: value for name, value in given.items() if value is not None}
     query |= {"profiles": "true"} if call.query["profiles"] else {}
@@ -64,7 +64,7 @@ async def make_live_url(call: Call) -> LiveUrlAnswer:
     return LiveUrlAnswer(url, rfc3339(end_s * 1000))
 
 
-async def _find_board(call: Call, after: str | None = None) -> str:
+async def _find_board(call: RankCall, after: str | None = None) -> str:
     """Return the board's name, once its window includes `after`. Rejects an invalid group."""
     request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
     board = (await dispatch(call.services, call.caller, find_window, request)).board
@@ -73,7 +73,7 @@ async def _find_board(call: Call, after: str | None = None) -> str:
     return board
 
 
-def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
+def maker_of(services: RankServices, parts: Mapping[str, str], query: str) -> Token:
     """The token of the client that asked for a live URL with these path parts and query.
 
     Unauthorized if it has expired, was changed, or its maker's token is not in force any more.
@@ -88,7 +88,7 @@ def maker_of(services: Services, parts: Mapping[str, str], query: str) -> Token:
         raise Unauthorized("token: this URL has expired", hint=hint)
     for token in services.tokens.tokens():
         if "read" in token.scopes and token.allows(board):
-            for secret in services.peers.secrets.current():
+            for secret in services.secrets.current():
                 right = _proof(secret, token, board, window, int(end), values)
                 if hmac.compare_digest(right.encode(), proof.encode()):  # texts must be ASCII
                     return token
@@ -119,7 +119,7 @@ DRAIN_S = 10.0
 EVENT_STREAM = "text/event-stream"
 
 
-async def show_live(call: Call) -> Stream:
+async def show_live(call: RankCall) -> Stream:
     """Stream a window's top-N page as server-sent events."""
     services, request, query = call.services, call.request, call.query
     # Refuses what is not there before anything is sent: a browser does not connect again then.
@@ -140,9 +140,7 @@ async def show_live(call: Call) -> Stream:
         return _id_of(page, now.board.generation), encode(page, JSON)
 
     call.hold(live.streams, 1)
-    channel = live.join(
-        (name, window, limit, group, query["profiles"]), call.holder, services.projector, read_top
-    )
+    channel = live.join((name, window, limit, group, query["profiles"]), call.holder, read_top)
     try:
         await response.prepare(request)
         await send(response, f"retry: {RETRY_MS}\n\n".encode(), DRAIN_S)
@@ -159,7 +157,7 @@ async def show_live(call: Call) -> Stream:
     return response
 
 
-async def _stream(call: Call, response: Stream, channel: Channel, known: str) -> None:
+async def _stream(call: RankCall, response: Stream, channel: Channel, known: str) -> None:
     """Send a client each state that it does not have, until the stream ends."""
     live, services = call.frontend.live, call.services
     was_stale = False

@@ -19,7 +19,7 @@ from agent.api.http.shares import Shares
 from agent.background_loop import is_set_within
 from agent.errors import Refused, StoreError, TallyringError, Unavailable
 from agent.limits import LISTENERS_MAX, LIVE_BOARDS_MAX
-from agent.projection.projector import Projector
+from agent.ranks.sorted_sets import Watermarks
 from agent.region.overload import Overload, Reads
 
 READ_EVERY_S = 0.2  # between two reads of a top that changes all the time
@@ -83,7 +83,8 @@ class Live:
     sent: events. dropped: listeners that took nothing any more.
     """
 
-    def __init__(self, overload: Overload, shards: int = 1) -> None:
+    def __init__(self, overload: Overload, watermarks: Watermarks, shards: int) -> None:
+        self._watermarks = watermarks
         self._overload = overload
         self._shards = shards
         self._channels: dict[Key, Channel] = {}
@@ -107,13 +108,7 @@ class Live:
                 channel.over = problem_event("end", stopping)
                 channel.tell()
 
-    def join(
-        self,
-        key: Key,
-        caller: str,
-        projector: Projector,
-        read_top: ReadTop,
-    ) -> Channel:
+    def join(self, key: Key, caller: str, read_top: ReadTop) -> Channel:
         """Open a stream on a channel, unless (`busy`) too many tops are listened to."""
         if self._group is None:
             raise Unavailable("busy", "agent is shutting down", hint="retry shortly")
@@ -121,7 +116,7 @@ class Live:
         if channel is None:
             self.tops.take(caller)
             channel = self._channels[key] = Channel(key, caller)
-            channel.task = self._group.create_task(self._read(channel, projector, read_top))
+            channel.task = self._group.create_task(self._read(channel, read_top))
         channel.listeners += 1
         return channel
 
@@ -140,13 +135,13 @@ class Live:
             del self._channels[key]
             self.tops.give_back(channel.caller)
 
-    async def _read(self, channel: Channel, projector: Projector, read_top: ReadTop) -> None:
+    async def _read(self, channel: Channel, read_top: ReadTop) -> None:
         """Read a top whenever it may have changed, and publish changes."""
         while not channel.over:
-            moved = projector.moved
+            moved = self._watermarks.moved
             try:
                 channel.show(*await read_top())
-                alone = projector.follows and self._shards == 1
+                alone = self._watermarks.follows and self._shards == 1
                 wait_s = IDLE_READ_EVERY_S if alone else POLL_EVERY_S
             except (Unavailable, StoreError) as error:
                 channel.trouble(error)

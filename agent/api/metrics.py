@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import platform
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.metadata import version
 from itertools import accumulate
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
@@ -20,6 +20,7 @@ from agent.crdt.member_status import Status
 from agent.projection.status import Phase
 from agent.region.counts import DURATION_BOUNDS_S, Counts
 from agent.service.admin.alarms import raised
+from agent.service.services import Services
 from agent.tls import tls_of
 
 PEER_STATES = ("ok", "suspect", "down")
@@ -30,13 +31,23 @@ Family: TypeAlias = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFam
 Value: TypeAlias = float | Mapping[Any, float | None] | None
 
 
-class Sources:
-    """The services and status objects that metrics are read from, once per scrape."""
+class ServerSources:
+    """What the metrics of both agents and readers are read from, once per scrape."""
 
     def __init__(self, frontend: Frontend) -> None:
-        services = self.services = frontend.services
-        self.counts = services.counts
+        self.services = frontend.services
+        self.counts = frontend.services.counts
         self.live = frontend.live
+
+
+class Sources(ServerSources):
+    """The services and status objects that an agent's metrics are read from."""
+
+    services: Services
+
+    def __init__(self, frontend: Frontend) -> None:
+        super().__init__(frontend)
+        services = self.services
         self.exports = frontend.exports
         self.queue = services.queue
         self.state = services.queue.state
@@ -50,7 +61,10 @@ class Sources:
         self.awaited = {} if leaving.phase is None else leaving.lacking()
 
 
-class Metric(NamedTuple):
+Of_contra = TypeVar("Of_contra", contravariant=True)
+
+
+class Metric(NamedTuple, Generic[Of_contra]):
     """One row of the table.
 
     name: without `tallyring_`; a counter is shown with `_total` behind it.
@@ -60,21 +74,27 @@ class Metric(NamedTuple):
     kind: type[CounterMetricFamily | GaugeMetricFamily]
     name: str
     help: str
-    read: Callable[[Sources], Value]
+    read: Callable[[Of_contra], Value]
     labels: tuple[str, ...] = ()
 
 
-def counter(name: str, text: str, read: Callable[[Sources], Value], *labels: str) -> Metric:
+def counter(
+    name: str, text: str, read: Callable[[Of_contra], Value], *labels: str
+) -> Metric[Of_contra]:
     """A row for a number that only rises while the agent runs."""
     return Metric(CounterMetricFamily, name, text, read, labels)
 
 
-def gauge(name: str, text: str, read: Callable[[Sources], Value], *labels: str) -> Metric:
+def gauge(
+    name: str, text: str, read: Callable[[Of_contra], Value], *labels: str
+) -> Metric[Of_contra]:
     """A row for a number that rises and falls."""
     return Metric(GaugeMetricFamily, name, text, read, labels)
 
 
-def counters(prefix: str, source: Callable[[Sources], object], **texts: str) -> Iterator[Metric]:
+def counters(
+    prefix: str, source: Callable[[Sources], object], **texts: str
+) -> Iterator[Metric[Sources]]:
     """Rows for several attributes of one object of counts."""
     for name, text in texts.items():
 
@@ -85,7 +105,7 @@ def counters(prefix: str, source: Callable[[Sources], object], **texts: str) -> 
         yield counter(f"{prefix}_{name}", text, read)
 
 
-def by_peer(make: Callable[..., Metric], **texts: str) -> Iterator[Metric]:
+def by_peer(make: Callable[..., Metric[Sources]], **texts: str) -> Iterator[Metric[Sources]]:
     """Rows for attributes of each peer's status."""
     for name, text in texts.items():
 
@@ -95,7 +115,7 @@ def by_peer(make: Callable[..., Metric], **texts: str) -> Iterator[Metric]:
         yield make(f"peer_{name}", text, read, "peer")
 
 
-def _requests(of: Sources) -> Value:
+def _requests(of: ServerSources) -> Value:
     return {
         (route, f"{digit}xx"): count
         for route, by_class in sorted(of.counts.requests.items())
@@ -118,12 +138,8 @@ def _peer_states(of: Sources) -> Value:
 
 
 # fmt: off
-METRICS: tuple[Metric, ...] = (
-    # Requests
+SERVER_METRICS: tuple[Metric[ServerSources], ...] = (
     counter("requests", "HTTP requests.", _requests, "route", "status"),
-    counter("entries", "Entries submitted by clients.",
-        lambda of: {"accepted": of.counts.accepted, "refused": of.counts.refused}, "outcome"),
-    counter("rate_limited", "Entries over a rate limit.", lambda of: of.counts.rate_limited),
     gauge("late_seconds", "Minimum request queueing delay.",
         lambda of: of.services.overload.late_s),
     gauge("live_listeners", "Open live streams.", lambda of: of.live.streams.held),
@@ -131,6 +147,16 @@ METRICS: tuple[Metric, ...] = (
     counter("live_events", "Top-N pages sent to live streams.", lambda of: of.live.sent),
     counter("live_dropped", "Live streams closed because the client stopped reading.",
         lambda of: of.live.dropped),
+    gauge("build_info", "Always 1; labels give the versions.", lambda _of: {BUILD: 1.0},
+        "version", "python", "sqlite"),
+    gauge("tls_expiry_timestamp_seconds", "Unix time at which a certificate in use expires.",
+        lambda of: tls_of(of.services.config.tls).expiry_s(), "file"),
+)
+METRICS: tuple[Metric[Sources], ...] = (
+    *SERVER_METRICS,
+    counter("entries", "Entries submitted by clients.",
+        lambda of: {"accepted": of.counts.accepted, "refused": of.counts.refused}, "outcome"),
+    counter("rate_limited", "Entries over a rate limit.", lambda of: of.counts.rate_limited),
     # The log and the state
     counter("rows_changed", "Cells changed by commits.", lambda of: of.counts.rows),
     gauge("queue_waiting", "Entries and rows in the commit queue.",
@@ -253,14 +279,10 @@ METRICS: tuple[Metric, ...] = (
     gauge("complete", "1 once this agent is known to have every write it acknowledged.",
         lambda of: float(of.state.caught_up)),
     gauge("boot", "Process start number.", lambda of: of.state.boot.number),
-    gauge("build_info", "Always 1; labels give the versions.", lambda _of: {BUILD: 1.0},
-        "version", "python", "sqlite"),
     gauge("clock_off_ms", "This machine's clock minus the ring's; 0 below a minute.",
         lambda of: of.peers.clock.off_ms),
     gauge("clock_confirmed", "1 while this agent's clock may close windows.",
         lambda of: float(of.services.clock is not None or of.peers.confirmed_ms() is not None)),
-    gauge("tls_expiry_timestamp_seconds", "Unix time at which a certificate in use expires.",
-        lambda of: tls_of(of.services.config.tls).expiry_s(), "file"),
     gauge("shard_up", "1 if the shard responded to this scrape.", lambda _of: 1.0),
     # The ring
     gauge("ring_members", "Agents of the ring.", _agents, "status"),
@@ -330,17 +352,19 @@ def _durations(counts: Counts) -> HistogramMetricFamily:
     return family
 
 
-class AgentCollector(Collector):
-    """Collects the metrics of one agent. Nothing is read from disk or from Redis for it."""
+class TableCollector(Collector, Generic[Of_contra]):
+    """Collects a table of metrics. Nothing is read from disk or from Redis for it."""
 
-    def __init__(self, frontend: Frontend) -> None:
-        self._frontend = frontend
+    def __init__(
+        self, table: Sequence[Metric[Of_contra]], sources: Callable[[], Of_contra], counts: Counts
+    ) -> None:
+        self._table, self._sources, self._counts = table, sources, counts
 
     def collect(self) -> Iterator[Family]:
         """All metrics, as they are now."""
-        yield _durations(self._frontend.services.counts)
-        sources = Sources(self._frontend)
-        for kind, name, text, read, labels in METRICS:
+        yield _durations(self._counts)
+        sources = self._sources()
+        for kind, name, text, read, labels in self._table:
             family = kind(f"tallyring_{name}", text, labels=labels)
             value = read(sources)
             samples = value if isinstance(value, Mapping) else {(): value}
@@ -350,24 +374,24 @@ class AgentCollector(Collector):
             yield family
 
 
-def merge_expositions(texts: Mapping[int, str | None]) -> str:
-    """Merge the shards' Prometheus text, adding a `shard` label. None marks a shard that is down.
+def merge_expositions(texts: Mapping[int, str | None], label: str) -> str:
+    """Merge the Prometheus text of processes, adding a label. None marks one that is down.
 
     The format requires all samples of a metric to follow a single HELP and TYPE header.
     """
     families: dict[str, dict[str, None]] = {}
     lines: dict[str, None] = {}
-    for shard, text in texts.items():
+    for number, text in texts.items():
         for line in (text or "").split("\n")[:-1]:
             if line.startswith("#"):
                 lines = families.setdefault(line.split()[2], {})
                 lines[line] = None
             elif "{" in line:
-                lines[line.replace("{", f'{{shard="{shard}",', 1)] = None
+                lines[line.replace("{", f'{{{label}="{number}",', 1)] = None
             else:
-                lines[line.replace(" ", f'{{shard="{shard}"}} ', 1)] = None
-    up = "tallyring_shard_up"
-    for shard, text in texts.items():
+                lines[line.replace(" ", f'{{{label}="{number}"}} ', 1)] = None
+    up = f"tallyring_{label}_up"
+    for number, text in texts.items():
         if text is None:
-            families.setdefault(up, {})[f'{up}{{shard="{shard}"}} 0.0'] = None
+            families.setdefault(up, {})[f'{up}{{{label}="{number}"}} 0.0'] = None
     return "".join(f"{line}\n" for family in families.values() for line in family)

@@ -20,7 +20,7 @@ from agent.api.http.bodies import JSON, encode, not_modified
 from agent.api.http.response import Response
 from agent.region.consistency import freshness_of, lag_ms_of
 from agent.region.overload import Overload, Reads
-from agent.replica.state import State
+from agent.region.rank_region import Policy
 from agent.service.answers import PageAnswer
 
 KEPT_MS, KEPT_UNDER_LOAD_MS = 1_000, 10_000
@@ -29,7 +29,7 @@ PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # about which it is known since when they are as they are
 CACHE_CONTROL = "private, max-age=1"
 
-Policy: TypeAlias = tuple[object, object, object]
+_Stamp: TypeAlias = tuple[object, object, object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class _Kept:
     """
 
     made_ms: int
-    policy: Policy
+    policy: _Stamp
     head: bytes
     tag: str
     as_of: Mapping[str, int | None]
@@ -53,7 +53,7 @@ class TopPages:
     def __init__(self, overload: Overload) -> None:
         self._overload = overload
         self._pages: dict[tuple[str, str, int, bool], _Kept] = {}  # the oldest first
-        self._since: LRUCache[str, tuple[Policy, int]] = LRUCache(BOARDS_MAX)
+        self._since: LRUCache[str, tuple[_Stamp, int]] = LRUCache(BOARDS_MAX)
         self._refills: dict[tuple[str, str, int, bool], asyncio.Event] = {}
 
     @contextmanager
@@ -75,7 +75,7 @@ class TopPages:
         ended = self._refills.get(key)
         return ended is not None and await ended.wait()
 
-    def since(self, state: State, board: str) -> int:
+    def since(self, state: Policy, board: str) -> int:
         """The log position from which on a page follows the board's present definition and bans."""
         before = self._since.get(board)
         if before is not None and before[0] == _policy_of(state, board):
@@ -86,7 +86,7 @@ class TopPages:
     def find(
         self,
         key: tuple[str, str, int, bool],
-        state: State,
+        state: Policy,
         now_ms: int,
         request: web.BaseRequest,
         lag_ms_max: int | None,
@@ -105,7 +105,7 @@ class TopPages:
     def answer(
         self,
         key: tuple[str, str, int, bool],
-        state: State,
+        state: Policy,
         now_ms: int,
         page: PageAnswer,
         as_of: Mapping[str, int | None],
@@ -133,7 +133,7 @@ def tag_of(page: PageAnswer) -> str:
     return f'W/"{hashlib.blake2b(content, digest_size=12).hexdigest()}"'
 
 
-def _policy_of(state: State, board: str) -> Policy:
+def _policy_of(state: Policy, board: str) -> _Stamp:
     return state.catalog.find(board), state.bans, state.erased
 
 

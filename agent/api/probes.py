@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from agent.api.call import Call
+from agent.api.call import Call, RankCall
 from agent.api.http.response import Response
 from agent.api.metrics import merge_expositions
 from agent.errors import Malformed
@@ -31,7 +31,7 @@ class ReadyAnswer(msgspec.Struct):
     reasons: list[str]
 
 
-async def health(_call: Call) -> HealthAnswer:
+async def health(_call: RankCall) -> HealthAnswer:
     """Check liveness."""
     return HealthAnswer("ok")
 
@@ -43,10 +43,20 @@ async def ready(call: Call) -> Response:
     readiness. This route is unauthenticated, so the reasons omit addresses and paths; see GET
     /v1/ring for details.
     """
-    served = call.query["for"]
+    reasons = await why_not_ready(call.services, ready_for(call), _selected_shards(call))
+    return readiness_response(call, reasons)
+
+
+def ready_for(call: RankCall) -> str:
+    """What a readiness check is for: "writes" or "ranks"."""
+    served: str = call.query["for"]
     if served not in ("writes", "ranks"):
         raise Malformed(f"for: expected 'writes' or 'ranks', got {served[:20]!r}")
-    reasons = await why_not_ready(call.services, served, _selected_shards(call))
+    return served
+
+
+def readiness_response(call: RankCall, reasons: list[str]) -> Response:
+    """The response to a readiness check that failed for these reasons, if any."""
     return call.answer(ReadyAnswer(not reasons, reasons), 503 if reasons else 200)
 
 
@@ -58,7 +68,7 @@ async def metrics(call: Call) -> Response:
     """
     if shards := _selected_shards(call):
         texts = await ask_local_shards(call.services, shards, SHARD_METRICS, None)
-        text = merge_expositions(texts)
+        text = merge_expositions(texts, "shard")
     else:
         text = await _exposition(call.services, None)
     return Response(text.encode(), CONTENT_TYPE_LATEST)

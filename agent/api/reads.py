@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
-from agent.api.call import Call
+from agent.api.call import RankCall
 from agent.api.http.bodies import JSON, answer_media, not_modified
 from agent.api.http.problem import problem_of
 from agent.api.http.response import Response
@@ -15,7 +15,7 @@ from agent.service.dispatch import dispatch
 from agent.service.ranks import ShowTop, show_top
 
 
-async def cached_page(call: Call) -> Response:
+async def cached_page(call: RankCall) -> Response:
     """Serve a page with its ETag. Top-N pages in JSON go through the cache."""
     query, request = call.query, call.request
     if (
@@ -35,14 +35,14 @@ async def cached_page(call: Call) -> Response:
     return call.answer(page, headers=headers)
 
 
-async def _top_page(call: Call) -> Response:
+async def _top_page(call: RankCall) -> Response:
     services, cache, query = call.services, call.frontend.top, call.query
     board, window, limit = call.parts["board"], query["window"], query["limit"]
     key = board, services.window(board, window).window.id, limit, query["profiles"]
-    state, now_ms = services.queue.state, services.now_ms()
+    state, now_ms = services.state, services.now_ms()
     cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is None and await cache.wait_for_refill(key):
-        state, now_ms = services.queue.state, services.now_ms()
+        state, now_ms = services.state, services.now_ms()
         cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is not None:
         return cached
@@ -52,13 +52,13 @@ async def _top_page(call: Call) -> Response:
     with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
         top = await dispatch(services, call.caller, show_top, request)
     # Where another agent of the region projects, the lsn is one of its log.
-    is_current = top.lsn >= since or not services.projector.follows
+    is_current = top.lsn >= since or not services.ranks.sets.watermarks.follows
     keep = is_current and services.config.api.cache_top_pages
     key = board, top.window, limit, query["profiles"]
     return cache.answer(key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep)
 
 
-async def read_batch(call: Call) -> ReadsAnswer:
+async def read_batch(call: RankCall) -> ReadsAnswer:
     """Run a batch of reads, and replace each error with its problem document."""
     answer: ReadsAnswer = await call.run(await call.bind())
     for index, result in enumerate(answer.reads):

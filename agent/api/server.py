@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from secrets import token_hex
 from time import perf_counter
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import structlog
 from aiohttp import hdrs, web
 from prometheus_client import ProcessCollector
+from prometheus_client.registry import Collector
 
 from agent.api.call import Call
 from agent.api.frontend import Frontend
@@ -29,13 +31,14 @@ from agent.api.http.route import RESPONSE_TYPES, Route
 from agent.api.http.router import Router
 from agent.api.http.tls_site import TlsRequired, check_transport, has_stale_context
 from agent.api.live import EVENT_STREAM
-from agent.api.metrics import AgentCollector
+from agent.api.metrics import METRICS, Sources, TableCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer
 from agent.api.routes import ROUTES
 from agent.api.while_joining import check_joined
 from agent.background_loop import is_set_within
 from agent.errors import Malformed, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
+from agent.service.services import Services
 from agent.tls import TLS_REQUIRED
 
 if TYPE_CHECKING:  # optional at run time
@@ -48,6 +51,17 @@ Handler: TypeAlias = Callable[[web.BaseRequest], Awaitable[AnyResponse]]
 UNKNOWN = "unknown"
 CLIENTS_ID = re.compile("[!-~]{1,64}")
 START_S = 5.0  # more than agents wait for each other's confirmation when they start together
+
+
+class Site(NamedTuple):
+    """What differs between the servers of agents and readers.
+
+    check: raises `busy` if the process cannot serve a route yet; it gets the path's variables.
+    """
+
+    routes: Iterable[Route]
+    check: Callable[[Route, Mapping[str, str]], None]
+    metrics: Collector
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +90,10 @@ class AgentServer(BoundedServer):
         """Set what the agent is doing while it starts, for GET /readyz."""
         self._step = step
 
-    def serve(self, frontend: Frontend) -> None:
-        """Serve the agent's routes from now on."""
-        self.request_handler = _handler(frontend, self)  # type: ignore[assignment]  # see Response
+    def serve(self, frontend: Frontend, site: Site | None = None) -> None:
+        """Serve routes from now on, by default those of an agent."""
+        handler = _handler(frontend, site or _agent_site(frontend), self)
+        self.request_handler = handler  # type: ignore[assignment]  # see Response
         self._start_ended.set()
 
     def pre_shutdown(self) -> None:
@@ -103,12 +118,21 @@ class AgentServer(BoundedServer):
         return await self.request_handler(request)
 
 
-def _handler(frontend: Frontend, server: AgentServer) -> Handler:
+def _agent_site(frontend: Frontend) -> Site:
+    services = frontend.services
+    assert isinstance(services, Services)
+    metrics = TableCollector(METRICS, partial(Sources, frontend), services.counts)
+    return Site(ROUTES, partial(check_joined, services), metrics)
+
+
+def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
     """Make the function that answers requests."""
     services, auth = frontend.services, frontend.auth
-    services.registry.register(AgentCollector(frontend))
+    services.registry.register(site.metrics)
     ProcessCollector(registry=services.registry)
-    router = Router((route.method, route.path, _target(route, services.counts)) for route in ROUTES)
+    router = Router(
+        (each.method, each.path, _target(each, services.counts)) for each in site.routes
+    )
     unknown, not_shown = services.counts.of(UNKNOWN), Durations(UNKNOWN)
     cors, tracing, tls = server.cors, server.tracing, services.config.tls
 
@@ -126,7 +150,7 @@ def _handler(frontend: Frontend, server: AgentServer) -> Handler:
                 caller = route.url_caller(services, values, text)
             else:
                 caller = route.caller(auth, request, values)
-            check_joined(services, route, values)
+            site.check(route, values)
             query = route.parse_query(text) if text else target.no_query
             route.check_body(request)
             if "Expect" in request.headers:

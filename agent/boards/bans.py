@@ -18,7 +18,7 @@ seen, that one is written again above it (agent/replica/join.py).
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from copy import copy
 from hashlib import blake2b
 from itertools import groupby, islice
@@ -120,17 +120,47 @@ _unpack = msgspec.msgpack.Decoder(dict[bytes, _Expiries]).decode
 _MAP_32 = b"\xdf"  # MessagePack's header of a map, followed by its size in four bytes
 
 
-class Bans:
+class BanIndex:
+    """Looks up banned members. It never changes, and versions share their memory."""
+
+    __slots__ = ("_buckets",)
+
+    def __init__(self) -> None:
+        self._buckets: Buckets[bytes] = Buckets(b"")  # each a packed map from member to expiries
+
+    def changes_since(self, before: BanIndex) -> dict[int, bytes]:
+        """What `with_changes` needs to turn another version into this one."""
+        return dict(self._buckets.changes_since(before._buckets))
+
+    def with_changes(self, changes: Mapping[int, bytes]) -> BanIndex:
+        """The next version; see `changes_since`."""
+        index = BanIndex()
+        index._buckets = self._buckets
+        for number, bucket in changes.items():
+            index._buckets = index._buckets.replaced(number, bucket)
+        return index
+
+    def _boards(self, member: bytes) -> _Expiries:
+        bucket = self._buckets[index_of(member)]
+        return _unpack(bucket).get(member, {}) if bucket and member in bucket else {}
+
+    def hides(self, member: bytes, board: str) -> bool:
+        """Whether a member is shown nowhere on a board."""
+        boards = self._boards(member)
+        return board in boards or EVERYWHERE in boards
+
+
+class Bans(BanIndex):
     """The active bans and their expiry. Reasons, authors and lifted bans are only in the cells.
 
     `with_rows` gives new ones; a copy changes by `take` until it is given away. Copies share their
     memory.
     """
 
-    __slots__ = ("_buckets", "_expiries", "_members", "_sums", "standing")
+    __slots__ = ("_expiries", "_members", "_sums", "standing")
 
     def __init__(self) -> None:
-        self._buckets: Buckets[bytes] = Buckets(b"")  # each a packed map from member to expiries
+        super().__init__()
         self._expiries: Buckets[int] = Buckets(FOREVER_MS)  # the earliest in each bucket
         # board -> the sum of the digests of its banned members; who is banned everywhere is there
         # alone
@@ -210,10 +240,6 @@ class Bans:
             for board in (EVERYWHERE,) if EVERYWHERE in boards else boards:
                 self._sums[board] = self._sums.get(board, 0) + digest
 
-    def _boards(self, member: bytes) -> _Expiries:
-        bucket = self._buckets[index_of(member)]
-        return _unpack(bucket).get(member, {}) if bucket and member in bucket else {}
-
     def lifted(self, before: Bans, rows: Iterable[Row]) -> list[tuple[bytes, str]]:
         """The bans, as (member, board), that these changed cells ended."""
         if self is before:
@@ -226,10 +252,7 @@ class Bans:
 
     def hides(self, member: bytes, board: str) -> bool:
         """Whether a member is shown nowhere on a board."""
-        if not self._members:
-            return False
-        boards = self._boards(member)
-        return board in boards or EVERYWHERE in boards
+        return self._members > 0 and super().hides(member, board)
 
     def hidden(self, board: str) -> list[bytes]:
         """All members that are banned on a board. This reads all bans."""

@@ -37,6 +37,14 @@ class Buckets(Generic[Bucket]):
         rows = enumerate(self._rows)
         return ((high << 8, row) for high, row in rows if row is not self._empty_row)
 
+    def changes_since(self, before: Buckets[Bucket]) -> Iterator[tuple[int, Bucket]]:
+        """The index and content of each bucket that differs from another version's."""
+        for high, (row, old) in enumerate(zip(self._rows, before._rows, strict=True)):
+            if row is not old and row != old:
+                yield from (
+                    (high << 8 | low, new) for low, new in enumerate(row) if new != old[low]
+                )
+
     def replaced(self, index: int, bucket: Bucket) -> Buckets[Bucket]:
         """The array with one other bucket."""
         row = self._rows[index >> 8].copy()

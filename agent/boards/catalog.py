@@ -348,6 +348,18 @@ class Catalog:
                 return None if unopened or window is None else _placed(board, counted, window)
         return None
 
+    def changes_since(self, before: Catalog) -> dict[str, BoardCells]:
+        """The cells of each board that differs from an earlier version's."""
+        boards = self._boards.items()
+        return {name: board.cells for name, board in boards if board is not before.find(name)}
+
+    def with_changes(self, changes: Mapping[str, BoardCells]) -> Catalog:
+        """The catalog in which some boards have other cells."""
+        if not changes:
+            return self
+        boards = {name: board_of(name, cells) for name, cells in changes.items()}
+        return Catalog(self._boards | boards)
+
     def with_rows(self, rows: Iterable[Row]) -> Catalog:
         """The catalog after these changed cells; rows of other spaces are passed over."""
         changed: dict[str, dict[bytes, Value]] = {}
@@ -361,7 +373,4 @@ class Catalog:
                 known = self._boards.get(name)
                 changed[name] = dict(known.cells) if known else {}
             changed[name][row.slot] = row.value
-        if not changed:
-            return self
-        boards = self._boards | {name: board_of(name, cells) for name, cells in changed.items()}
-        return Catalog(boards)
+        return self.with_changes(changed)

@@ -37,8 +37,8 @@ from agent.ranks.group_index import (
 )
 from agent.ranks.merge import Merged, Slice
 from agent.ranks.reads import ROWS_MAX, Cursor, Decoder, Ranked, Ranks, View
-from agent.ranks.sorted_sets import NO_SHARD, Reading, Step
-from agent.shards import shard_of
+from agent.ranks.sorted_sets import Reading, Step
+from agent.shards import NO_SHARD, shard_of
 
 # Reads wait this long for the index of a new grouping, which is enough for a small window.
 INDEX_TRIES, INDEX_RETRY_S = 20, 0.05

@@ -22,9 +22,8 @@ from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import least_as_of
 from agent.ranks.merge import Merged, Row, Slice
-from agent.ranks.sorted_sets import NO_SHARD, Projection, Reading, SortedSets, Step
-from agent.shards import shard_of
-from agent.store.readers import Readers
+from agent.ranks.sorted_sets import OwnShard, Reading, SortedSets, Step, Watermarks
+from agent.shards import NO_SHARD, shard_of
 
 QUERIES_MAX = 256  # in one call, during which Redis serves no other client
 ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
@@ -108,11 +107,11 @@ class Ranks:
         self,
         config: Config,
         client: RankClient,
-        readers: Readers,
-        projector: Projection,
+        own: OwnShard | None,
+        watermarks: Watermarks,
         replica: RankClient | None = None,
     ) -> None:
-        self.sets = SortedSets(config, client, readers, projector, replica)
+        self.sets = SortedSets(config, client, own, watermarks, replica)
         self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
         self._coalescer = Coalescer(self._answer, QUERIES_MAX)
         self.batch_size = 1
@@ -168,7 +167,9 @@ class Ranks:
         for member in members:
             by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
         steps = [Step("scores", shard, names) for shard, names in by_shard.items()]
-        reading = await self.sets.read(placed, steps, sorted({self.sets.own, *by_shard}))
+        reading = await self.sets.read(
+            placed, steps, sorted({self.sets.own, *by_shard} - {NO_SHARD})
+        )
         rows = [
             (reading.composite(shard, stored), member, shard)
             for (shard, names), scores in zip(by_shard.items(), reading.results, strict=True)

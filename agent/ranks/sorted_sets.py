@@ -27,12 +27,11 @@ from agent.ranks.keys import Keys, Watermark, least_as_of, watermark_in
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
 from agent.ranks.shard_set import Progress, ShardSet, rebuilding, shard_set_in
-from agent.shards import name_of_shard
+from agent.shards import NO_SHARD, name_of_shard
 from agent.store.readers import Readers
 
 TRIES_MAX = 2  # per read; the second uses a new connection
 REPLICA_LAG_MS = 5_000  # beyond this, the primary is read instead
-NO_SHARD = -1
 
 
 class Step(NamedTuple):
@@ -88,8 +87,16 @@ class Reading(msgspec.Struct):
         return next(self.composites(shard, (score,)))
 
 
-class Projection(Protocol):
-    """What rank reads need from the projector. A window is (board, window id)."""
+class Watermarks(Protocol):
+    """Follows one shard's watermark in the primary: the projector, or a reader's poller."""
+
+    @property
+    def moved(self) -> asyncio.Event:
+        """Set when the ranks may have changed, and then replaced."""
+
+    @property
+    def follows(self) -> bool:
+        """Whether this process projects, so that `moved` misses no change of its shard."""
 
     @property
     def watermark(self) -> Watermark | None:
@@ -98,11 +105,22 @@ class Projection(Protocol):
     def look(self) -> None:
         """Check at once whether Redis still has the expected watermark."""
 
+
+class Projection(Protocol):
+    """What the projector knows of missing windows. A window is (board, window id)."""
+
     def lacks_room(self, window: tuple[str, str]) -> bool:
         """Whether a window is missing because Redis has no memory for it."""
 
     async def is_evicted(self, window: tuple[str, str], lsn: int) -> bool:
         """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
+
+
+class OwnShard(NamedTuple):
+    """This process's shard. Its database knows whether a window ever had an entry."""
+
+    readers: Readers
+    projector: Projection
 
 
 AskOwner = Callable[[BoardWindow, int], Awaitable[tuple[int, int]]]
@@ -112,8 +130,8 @@ class SortedSets:
     """The sorted sets of all shards of the region.
 
     Args:
-        readers: of this shard's database, which knows whether a window ever had an entry.
-        projector: knows this shard's newest watermark; older data from the primary is rejected.
+        own: None in a reader.
+        watermarks: older data of this process's shard is rejected.
         replica: tried first, if given.
 
     ask_owner: gets a set's (size, lsn) from another shard's process where Redis is inconclusive.
@@ -123,20 +141,18 @@ class SortedSets:
         self,
         config: Config,
         client: RankClient,
-        readers: Readers,
-        projector: Projection,
+        own: OwnShard | None,
+        watermarks: Watermarks,
         replica: RankClient | None,
     ) -> None:
         ring, count = config.ring.name, config.ring.shards
-        self.own, self.shards = config.served[0], range(count)
-        self.health = ReadHealth(lambda: projector.watermark is not None)
+        self.own, self.shards = NO_SHARD if own is None else config.served[0], range(count)
+        self.health = ReadHealth(lambda: watermarks.watermark is not None)
         self._must_split = client.is_cluster
         region = config.agent.region
         self.owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
-        self.owners[self.own] = ring, region
         self._client, self._replica = client, replica
-        self._readers = readers
-        self._projector = projector
+        self._own, self.watermarks = own, watermarks
         self.ask_owner: AskOwner | None = None
         self._floors: dict[int, Progress] = {}  # older data of a shard is not served
         self._known: Watermark | None = None  # kept while the primary is down
@@ -169,7 +185,7 @@ class SortedSets:
 
     def require_newest(self) -> None:
         """From now on, serve nothing older than what this shard has projected so far."""
-        if (watermark := self._projector.watermark) is not None:
+        if (watermark := self.watermarks.watermark) is not None:
             self._floors[self.own] = Progress.of(watermark)
 
     async def require_newest_of(self, placed: BoardWindow, shard: int) -> None:
@@ -240,7 +256,7 @@ class SortedSets:
                 if self._is_recent(reading.sets):
                     return reading
         for _ in range(TRIES_MAX):
-            known = self._projector.watermark
+            known = self.watermarks.watermark
             floors = {**self._floors, self.own: Progress.of(known) if known else None}
             reading = await self._fetch(self._client, placed, steps, shards, split)
             sets = reading.sets
@@ -255,18 +271,19 @@ class SortedSets:
                 if shard != self.own:
                     with suppress(Unavailable):
                         await self.require_newest_of(placed, shard)
-        self._projector.look()
+        self.watermarks.look()
         raise rebuilding("Redis has lost recent updates")
 
     def _is_recent(self, sets: Mapping[int, ShardSet]) -> bool:
         """Whether a replica is keeping up. Even idle shards renew their lease, so it shows lag."""
-        known = self._known = self._projector.watermark or self._known
+        known = self._known = self.watermarks.watermark or self._known
         if any(each.progress.is_behind(self._floors.get(shard)) for shard, each in sets.items()):
             return False
         if known is None:
             return True
         lag_ms = known.lease_until_ms - min(each.lease_until_ms for each in sets.values())
-        return sets[self.own].progress.log == Progress.of(known).log and lag_ms <= REPLICA_LAG_MS
+        is_same_log = self._own is None or sets[self.own].progress.log == Progress.of(known).log
+        return is_same_log and lag_ms <= REPLICA_LAG_MS
 
     async def _fetch(
         self,
@@ -326,7 +343,7 @@ class SortedSets:
             each = sets[shard] = shard_set_in(placed, self.owners[shard], *head)
             total += each.size
             as_of = each.as_of if as_of is None else least_as_of(as_of, each.as_of)
-        lsn = sets[self.own].progress.lsn
+        lsn = 0 if self._own is None else sets[self.own].progress.lsn
         return Reading(results, sets, placed.encoding, total, lsn, as_of or {}, is_split)
 
     async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
@@ -339,8 +356,8 @@ class SortedSets:
                 continue
             if each.populated:
                 raise rebuilding(f"Redis has evicted or lost {_name(placed)}")
-            if shard == self.own:
-                await self._check_empty(placed, each.progress.lsn, has_meta=each.has_meta)
+            if self._own is not None and shard == self.own:
+                await _check_empty(self._own, placed, each.progress.lsn, has_meta=each.has_meta)
             elif each.populated is None:
                 unconfirmed.append(shard)
         if not unconfirmed:
@@ -349,20 +366,21 @@ class SortedSets:
         states = await asyncio.gather(*(self.ask_owner(placed, each) for each in unconfirmed))
         return not any(size for size, _ in states)
 
-    async def _check_empty(self, placed: BoardWindow, lsn: int, *, has_meta: bool) -> None:
-        """Raise `rebuilding` unless this shard's set is absent because the window is empty."""
-        window = placed.board.name, placed.window.id
-        if has_meta:
-            if await self._projector.is_evicted(window, lsn):
-                raise rebuilding(f"Redis has evicted {_name(placed)}")
-            return
-        single = placed.window.name == placed.counted.series.name
-        start = placed.space if single else placed.counted.prefix
-        spaces = await self._readers.read(lambda snapshot: snapshot.spaces_of(start))
-        if start in spaces if single else spaces:
-            if self._projector.lacks_room(window):
-                raise rebuilding(f"Redis has no memory for {_name(placed)}")
-            raise rebuilding(f"{_name(placed)} is being rebuilt")
+
+async def _check_empty(own: OwnShard, placed: BoardWindow, lsn: int, *, has_meta: bool) -> None:
+    """Raise `rebuilding` unless this shard's set is absent because the window is empty."""
+    window = placed.board.name, placed.window.id
+    if has_meta:
+        if await own.projector.is_evicted(window, lsn):
+            raise rebuilding(f"Redis has evicted {_name(placed)}")
+        return
+    single = placed.window.name == placed.counted.series.name
+    start = placed.space if single else placed.counted.prefix
+    spaces = await own.readers.read(lambda snapshot: snapshot.spaces_of(start))
+    if start in spaces if single else spaces:
+        if own.projector.lacks_room(window):
+            raise rebuilding(f"Redis has no memory for {_name(placed)}")
+        raise rebuilding(f"{_name(placed)} is being rebuilt")
 
 
 def _call(placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]) -> ScriptCall:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 from cachetools import TTLCache
 
 from agent.boards.catalog import BoardWindow
+from agent.config import Config
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.histogram import (
     EXACT_RANKS,
@@ -16,8 +17,9 @@ from agent.ranks.histogram import (
     sample_positions,
 )
 from agent.ranks.keys import least_as_of
+from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import QUERIES_MAX, Ranked, Ranks, View
-from agent.ranks.sorted_sets import Step
+from agent.ranks.sorted_sets import OwnShard, Step, Watermarks
 from agent.region.shard_client import ShardCall, Shards
 
 HISTOGRAMS_MAX, HISTOGRAM_S = 100, 4.0  # windows, and how long theirs are used
@@ -50,7 +52,6 @@ class MergedRanks(Ranks):
 
     def __init__(self, shards: Shards, *parts: Any) -> None:
         super().__init__(*parts)
-        self.sets.ask_owner = self._ask_owner
         self._shards = shards
         self._histograms: TTLCache[object, _Sampled] = TTLCache(HISTOGRAMS_MAX, HISTOGRAM_S)
         self._sampling: Coalescer[object, BoardWindow, _Sampled] = Coalescer(
@@ -92,6 +93,17 @@ class MergedRanks(Ranks):
             sampled = self._histograms[window] = histogram, reading.as_of
         return [sampled] * len(requests)
 
-    async def _ask_owner(self, placed: BoardWindow, shard: int) -> tuple[int, int]:
-        view = await SHARD_SIZE.ask(self._shards, shard, ShardMembers(*about(placed), []))
+
+def region_ranks(
+    shards: Shards, config: Config, store: RankStore, own: OwnShard | None, watermarks: Watermarks
+) -> Ranks:
+    """The rank reads over all shards of a region; see `SortedSets` for the arguments."""
+
+    async def ask_owner(placed: BoardWindow, shard: int) -> tuple[int, int]:
+        view = await SHARD_SIZE.ask(shards, shard, ShardMembers(*about(placed), []))
         return view.total, view.lsn
+
+    parts = config, store.reads, own, watermarks, store.replica
+    ranks = Ranks(*parts) if shards.count == 1 else MergedRanks(shards, *parts)
+    ranks.sets.ask_owner = ask_owner
+    return ranks

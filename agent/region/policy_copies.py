@@ -119,6 +119,14 @@ class PolicyCopies:
                 ):
                     await self._moved.wait()
 
+    async def changed(self) -> None:
+        """Wait until this shard's policy changes, for at most HOLD_S."""
+        lsn = self._changed_lsn
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HOLD_S):
+                while lsn == self._changed_lsn:
+                    await self._moved.wait()
+
     async def answer(self, asked: PolicyAsked) -> PolicyRows:
         """The changes after those that a shard has; an empty answer after HOLD_S without any."""
         log, now_s = self._queue.state.log, asyncio.get_running_loop().time()

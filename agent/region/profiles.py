@@ -111,7 +111,7 @@ class ProfileLookup:
     def __init__(
         self,
         client: RankClient,
-        readers: Readers,
+        readers: Readers | None,
         shards: Shards,
         owners: Sequence[tuple[str, str]],
     ) -> None:
@@ -149,7 +149,7 @@ class ProfileLookup:
         self, shard: int, members: Sequence[str], stale: Fetched | None
     ) -> Fetched:
         names = [member.encode() for member in members]
-        if shard == self._shards.own:
+        if self._readers is not None and shard == self._shards.own:
             texts = await self._readers.read(partial(read_profiles, members=names))
         else:
             try:

@@ -28,7 +28,7 @@ from agent.gossip.client import why_unreachable
 from agent.gossip.ring_secret import shard_token
 from agent.ranks.coalesce import Coalescer
 from agent.region.silent_shards import SilentShards
-from agent.shards import name_of_shard, shard_of, url_of
+from agent.shards import NO_SHARD, name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
 VERSION = "3."  # prefixes call names; increase it when the types of a call change
@@ -128,7 +128,7 @@ def _unpack(decoder: msgspec.msgpack.Decoder[Any], packed: msgspec.Raw) -> Any:
 class Shards:
     """The shards of this region.
 
-    own: that of this process. count: how many there are.
+    own: that of this process; NO_SHARD in a reader. count: how many there are.
     silent: the addresses that calls skip; the caller runs `silent.run()`.
 
     Args:
@@ -142,19 +142,24 @@ class Shards:
         config: Config | None = None,
         secrets: Callable[[], Sequence[bytes]] = tuple,
         local: Sequence[int] = (),
+        *,
+        is_reader: bool = False,
     ) -> None:
         self.own, self.count = 0, 1
         self._machines: Sequence[str] = ()
         self._reached: dict[int, str] = {}
+        self._listening: dict[str, str] = {}
         if config is not None:
-            self.own, self.count = config.served[0], config.ring.shards
-            self._machines = config.ring.machines
-            self._advertised = config.advertise
-            self._listening = {
-                self._mine(shard): url_of(f"http://{config.agent.listen}", shard - self.own)
-                for shard in range(self.count)
-            }
+            self.own, self.count = NO_SHARD if is_reader else config.served[0], config.ring.shards
+            self._machines, self._advertised = config.ring.machines, config.advertise
             self._region, self._ring = config.agent.region, config.ring.name
+            if is_reader:
+                self._machines = self._machines or (config.advertise,)
+            else:
+                self._listening = {
+                    self._mine(shard): url_of(f"http://{config.agent.listen}", shard - self.own)
+                    for shard in range(self.count)
+                }
         self.read_s = (config.api if config else ApiSection()).shard_read_s
         self.local = local or [self.own]
         self._tls = tls_of(config.tls if config else TlsSection())
@@ -190,6 +195,24 @@ class Shards:
     def _mine(self, shard: int) -> str:
         """Where a shard is if this machine runs it."""
         return url_of(self._advertised, shard - self.own)
+
+    def candidates(self, shard: int, *, local: bool = False) -> list[str]:
+        """The URLs at which a shard may respond, in the order in which to try them."""
+        # This machine comes first, as the shard may be back; a closed port here refuses at once.
+        urls = [] if self.own == NO_SHARD else [self._mine(shard)]
+        if shard != self.own and not local:
+            urls += [self._reached[shard]] if shard in self._reached else []
+            urls += (url_of(machine, shard) for machine in self._machines)
+        return [url for url in dict.fromkeys(urls) if url not in self.silent]
+
+    def reached(self, shard: int, url: str) -> None:
+        """Prefer the URL at which a shard has responded."""
+        self._reached[shard] = url
+
+    def unreachable(self, url: str, error: Exception) -> None:
+        """Note a failure to connect."""
+        if not _is_refused(error):
+            self.silent.suspect(url)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -266,16 +289,10 @@ class Shards:
         ring = name_of_shard(self._ring, shard, self.count)
         token = shard_token(self._secrets()[0], self._region, ring)
         signed = {"Authorization": f"{SHARD} {token}"}
-        mine = self._mine(shard)
-        urls = [mine]  # first, as it may be back; a closed port on this machine refuses at once
-        if shard != self.own and not local:
-            urls += [self.urls[shard], *(url_of(machine, shard) for machine in self._machines)]
         problem = "is unreachable"
-        for url in dict.fromkeys(urls):
-            if url in self.silent:
-                continue
+        for url in self.candidates(shard, local=local):
             try:
-                async with self._request(
+                async with self.request(
                     "POST", url, path, data=body, headers=signed, timeout=timeout
                 ) as response:
                     if response.status == UNAUTHORIZED:
@@ -286,13 +303,12 @@ class Shards:
                     if TLS_REQUIRED in response.headers:
                         problem += f": {url} requires TLS; use https:// in ring.machines"
                         continue
-                    self._reached[shard] = url
+                    self.reached(shard, url)
                     return response.status, await response.read()
             except aiohttp.ClientSSLError as error:
                 problem += f": {url}: {why_unreachable(error, url)}"
             except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-                if not _is_refused(error):
-                    self.silent.suspect(url)
+                self.unreachable(url, error)
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 self.silent.suspect(url)
                 raise Indefinite(f"shard {shard} did not respond: {words_of(error)}") from None
@@ -308,7 +324,7 @@ class Shards:
     async def _responds(self, url: str) -> bool:
         """Whether a request to a shard's address would end promptly, even if it fails."""
         try:
-            async with self._request(
+            async with self.request(
                 "GET", url, "/healthz", timeout=aiohttp.ClientTimeout(self.read_s)
             ):
                 return True
@@ -317,7 +333,7 @@ class Shards:
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             return _is_refused(error)
 
-    def _request(
+    def request(
         self, method: str, url: str, path: str, **options: Any
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send a request to a shard's URL. This machine's shards are called where they listen."""

@@ -1,4 +1,4 @@
-"""Serves calls from the other shards of the region."""
+"""Serves calls from the other shards of the region, and from its readers."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from agent.errors import NotFound, Unavailable
 from agent.ranks.reads import View
 from agent.region.merged_ranks import SHARD_SIZE, ShardMembers
 from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
+from agent.region.reader_policy import READER_POLICY, PolicyRequest, PolicyUpdate
 from agent.region.region import Region
 from agent.region.shard_client import CALLS, VERSION
 from agent.region.standings import SHARD_STANDINGS
@@ -33,6 +34,15 @@ async def dispatch(region: Region, name: str, body: bytes) -> bytes:
 async def _policy(region: Region, asked: PolicyAsked) -> PolicyRows:
     """What has changed in the policy of shard 0."""
     return await region.policy.answer(asked)
+
+
+@READER_POLICY
+async def _reader_policy(region: Region, request: PolicyRequest) -> PolicyUpdate:
+    versions, clock = region.policy_versions, region.clock
+    if request.waits and request.number == versions.newest(region.state).number:
+        await region.policy.changed()
+    changes = versions.changes(region.state, request.number)
+    return PolicyUpdate(changes, region.now_ms(), None if clock is None else clock.now_ms())
 
 
 @SHARD_SIZE

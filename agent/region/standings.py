@@ -30,9 +30,9 @@ _Standings = list[Standing | None]
 
 
 class Standings:
-    """Reads members' standings; several requests share one snapshot."""
+    """Reads members' standings; several requests share one snapshot. A reader has none."""
 
-    def __init__(self, readers: Readers, shards: Shards, ranks: Ranks) -> None:
+    def __init__(self, readers: Readers | None, shards: Shards, ranks: Ranks) -> None:
         self._ranks = ranks
         self._readers = readers
         self._shards = shards
@@ -46,11 +46,11 @@ class Standings:
         if placed.encoding.tick_ms == 1 and _are_complete(placed, shown):
             return standings
         members = [ranked.member.encode(errors="replace") for ranked in shown]
-        if self._shards.count == 1:
+        if self._shards.count == 1 and self._readers is not None:
             if self._ranks.batch_size < LINGER_REQUESTS_MIN:  # sharing would save little
                 return await self._read(placed, members)
             return await self.here(placed, members)
-        if len(shown) == 1:
+        if len(shown) == 1 or self._shards.count == 1:
             return await self._of_shard(placed, self._shards.of(shown[0].member), members)
         places: dict[int, list[int]] = {}
         for at, ranked in enumerate(shown):
@@ -71,6 +71,7 @@ class Standings:
         return self._coalescer.ask((shard, placed.space), (placed, members))
 
     def _read(self, placed: BoardWindow, members: Sequence[bytes]) -> Awaitable[_Standings]:
+        assert self._readers is not None
         return self._readers.read_briefly(partial(read_standings, placed=placed, members=members))
 
     async def _ask(

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
 from agent.region.consistency import Position, parse_position
+from agent.region.rank_region import RankRegion
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 
@@ -32,7 +33,7 @@ class Awaited(NamedTuple):
 SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
 
 
-def deadline(region: Region) -> float:
+def deadline(region: RankRegion) -> float:
     """Until when a request that comes now may wait, by the event loop's clock."""
     return asyncio.get_running_loop().time() + region.config.api.after_wait_s
 
@@ -45,7 +46,7 @@ async def stored_after(region: Region, after: str, until_s: float) -> None:
 
 
 async def shown_after(
-    region: Region, after: str, board: str, window: str | None, until_s: float
+    region: RankRegion, after: str, board: str, window: str | None, until_s: float
 ) -> BoardWindow:
     """Find a window once its ranks include the write position `after`; or `too_stale`."""
     shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
@@ -56,16 +57,19 @@ async def shown_after(
         for shard, position in positions.items()
     ]
     if here is not None:
-        waits.append(_shown(region, Awaited(here, board, window, left_s)))
+        waits.append(
+            SHARD_AFTER.ask_local(region, shards.own, Awaited(here, board, window, left_s))
+        )
     await asyncio.gather(*waits)
     return region.window(board, window)
 
 
-async def _shown_elsewhere(region: Region, shard: int, awaited: Awaited) -> None:
+async def _shown_elsewhere(region: RankRegion, shard: int, awaited: Awaited) -> None:
     """Wait until this process reads another shard's write from Redis."""
     sets, (position, board, window, _) = region.ranks.sets, awaited
     try:
         await SHARD_AFTER.ask(region.shards, shard, awaited, waits=True)
+        await region.refresh_policy()
         await sets.require_newest_of(region.window(board, window), shard)
     except Unavailable as error:
         # An unreachable shard may have projected the write already. Its watermark shows that,

@@ -17,11 +17,11 @@ from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
-from agent.service.dispatch import Context, RankRead, ReadAfter, action, run_in
+from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
-from agent.service.services import Services
+from agent.service.services import RankServices
 
 READS_MAX = 100
 TOP_MAX = 100  # members of one page
@@ -92,7 +92,7 @@ class ShowSeveral(ReadAfter):
 
 
 @action("read", boards="any", load=Reads.RANKS)
-async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
+async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswer:
     """Read ranks, top-N pages and friends lists from several boards.
 
     Each read succeeds or fails independently.
@@ -122,7 +122,7 @@ async def show_several(context: Context, request: ShowSeveral) -> ReadsAnswer:
     return ReadsAnswer(answers)
 
 
-async def _one(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:
+async def _one(context: RankContext, reads: Sequence[Read], after: str | None) -> list[object]:
     (read,) = reads
     try:
         return [await _read(context, read, after)]
@@ -130,7 +130,7 @@ async def _one(context: Context, reads: Sequence[Read], after: str | None) -> li
         return [error]
 
 
-async def _read(context: Context, read: Read, after: str | None) -> object:
+async def _read(context: RankContext, read: Read, after: str | None) -> object:
     """Run one read, by its kind. Arguments are validated before waiting for `after`."""
     services = context.services
     if read.final:
@@ -154,7 +154,7 @@ async def _read(context: Context, read: Read, after: str | None) -> object:
     return await page_answer(services, await _window(context, read, after), read.limit, read.group)
 
 
-async def _certified(context: Context, read: Read) -> FinalMemberAnswer:
+async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:
     """Look up a member in final standings, which `after` does not affect."""
     context.caller.check_board(read.board)
     if read.member is None or read.window is None:
@@ -169,7 +169,7 @@ async def _certified(context: Context, read: Read) -> FinalMemberAnswer:
     return await run_in(context, 0, show_final_member, request)
 
 
-async def _members(context: Context, reads: Sequence[Read], after: str | None) -> list[object]:
+async def _members(context: RankContext, reads: Sequence[Read], after: str | None) -> list[object]:
     names = {at: read.member for at, read in enumerate(reads) if read.member is not None}
     answers: list[object] = [None] * len(reads)
     for at, name in list(names.items()):
@@ -189,7 +189,7 @@ async def _members(context: Context, reads: Sequence[Read], after: str | None) -
     return answers
 
 
-async def _window(context: Context, read: Read, after: str | None) -> BoardWindow:
+async def _window(context: RankContext, read: Read, after: str | None) -> BoardWindow:
     """Authorize one read of a batch and wait for its window. Each read fails independently."""
     context.caller.check_board(read.board)
     if after is None:
@@ -214,7 +214,7 @@ class ShowAmong(RankRead):
 
 
 @action("read", load=Reads.FRIENDS)
-async def show_among(context: Context, request: ShowAmong) -> AmongAnswer:
+async def show_among(context: RankContext, request: ShowAmong) -> AmongAnswer:
     """Rank up to 5,000 members relative to each other."""
     services, members = context.services, _distinct(request.among.members)
     placed = services.window(request.board, request.window)
@@ -228,7 +228,7 @@ def _distinct(names: Sequence[str]) -> dict[str, bytes]:
 
 
 async def _among(
-    services: Services,
+    services: RankServices,
     placed: BoardWindow,
     members: Mapping[str, bytes],
     max_lag_ms: int | None = None,

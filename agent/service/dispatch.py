@@ -25,7 +25,7 @@ from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.answers import WindowAnswer
 from agent.service.profile_rows import add_profiles
-from agent.service.services import Services
+from agent.service.services import RankServices, Services
 from agent.service.tokens import Access, Boards, Scope, Token
 from agent.store import pace
 
@@ -69,17 +69,24 @@ ResultT = TypeVar("ResultT")
 
 
 @dataclass(slots=True)
-class Context:
-    """Where and for whom an action runs.
+class RankContext:
+    """Where and for whom an action runs. Readers also run the actions that need only this.
 
     origin: the agent that the caller contacted, if another process forwarded the request.
     until_s: the event loop time at which waiting for `after` ends.
     """
 
-    services: Services
+    services: RankServices
     caller: Token
     origin: str | None = None
     until_s: float = 0.0
+
+
+class Context(RankContext):
+    """The context of an action that only agents run."""
+
+    __slots__ = ()
+    services: Services
 
 
 class Missing(Enum):
@@ -127,11 +134,13 @@ class Action(Generic[RequestT, ResultT]):
     placement: Placement
     request_type: type[RequestT] = field(init=False)
     result_type: Any = field(init=False)
+    runs_on_readers: bool = field(init=False)
     shard_call: ShardCall[tuple[Token, str, RequestT], ResultT] = field(init=False)
 
     def __post_init__(self) -> None:
         """Read the function's types, and register it for other shards if it can be forwarded."""
-        _, self.request_type, self.result_type = get_type_hints(self.function).values()
+        context, self.request_type, self.result_type = get_type_hints(self.function).values()
+        self.runs_on_readers = context is RankContext
         names_shard = "shard" in self.request_type.__struct_fields__
         if self.placement != "receiver" and (self.placement != "any" or names_shard):
             name = f"action.{self.function.__name__}"
@@ -165,9 +174,11 @@ def action(
 
 
 async def dispatch(
-    services: Services, caller: Token, action: Action[RequestT, ResultT], request: RequestT
+    services: RankServices, caller: Token, action: Action[RequestT, ResultT], request: RequestT
 ) -> ResultT:
     """Run an action for an authenticated caller, in whichever shards it concerns.
+
+    A reader may dispatch only actions with `runs_on_readers`.
 
     Raises:
         Refused: nothing was changed.
@@ -210,13 +221,13 @@ def _place(
 
 
 async def run_in(
-    context: Context, shard: int, action: Action[RequestT, ResultT], request: RequestT
+    context: RankContext, shard: int, action: Action[RequestT, ResultT], request: RequestT
 ) -> ResultT:
     """Run an already authorized action in one shard, which may be this one."""
     services = context.services
     if shard == services.shards.own:
-        return await _execute(context, action, request)
-    forwarded = context.caller, services.queue.state.agent, request
+        return await _execute(cast("Context", context), action, request)
+    forwarded = context.caller, services.config.name, request
     try:
         return await action.shard_call.ask(services.shards, shard, forwarded, waits=True)
     except UnicodeEncodeError:

@@ -15,7 +15,7 @@ from agent.boards.rules.base import Group, errors_of
 from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused
 from agent.region.consistency import AsOf
-from agent.region.region import window_of
+from agent.region.rank_region import window_of
 from agent.region.writing import Counted, EntryAnswer
 from agent.service.answers import EntryProblem
 from agent.service.dispatch import Context, action

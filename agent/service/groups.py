@@ -20,12 +20,12 @@ from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
 from agent.ranks.reads import Ranks, View
 from agent.region.overload import Reads
 from agent.service.answers import RankedEntry, WindowAnswer, about
-from agent.service.dispatch import Context, RankRead, action
-from agent.service.services import Services
+from agent.service.dispatch import RankContext, RankRead, action
+from agent.service.services import RankServices
 
 
 def ranks_within(
-    services: Services, placed: BoardWindow, group: str | None, *, is_page: bool = False
+    services: RankServices, placed: BoardWindow, group: str | None, *, is_page: bool = False
 ) -> Ranks | WithinGroup:
     """The ranks that a request's `group` selects; without one, those of the whole window."""
     if group is None:
@@ -77,7 +77,7 @@ class ListGroups(RankRead):
 
 
 @action("read", load=Reads.RANKS)
-async def list_groups(context: Context, request: ListGroups) -> GroupsAnswer:
+async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer:
     """List the groups of a grouping in one window, with their sizes."""
     services = context.services
     placed = services.window(request.board, request.window)

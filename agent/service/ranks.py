@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import UNSET, UnsetType
 
@@ -23,7 +23,7 @@ from agent.ranks.reads import Ranked, View
 from agent.region.abbreviation import rounded
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
-from agent.region.region import is_gone
+from agent.region.rank_region import is_gone
 from agent.region.waiting import shown_after
 from agent.service.answers import (
     PageAnswer,
@@ -33,10 +33,10 @@ from agent.service.answers import (
     about,
     time_text,
 )
-from agent.service.dispatch import Context, RankRead, action
+from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.groups import add_bands, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
-from agent.service.services import Services
+from agent.service.services import RankServices
 
 RANK_ENTRIES_MAX = 100  # of one write: one call reads all
 
@@ -84,7 +84,7 @@ class ShowPage(RankRead):
 
 
 @action("read", load=Reads.RANKS)
-async def show_page(context: Context, request: ShowPage) -> PageAnswer:
+async def show_page(context: RankContext, request: ShowPage) -> PageAnswer:
     """List a window's members in rank order."""
     services = context.services
     placed = services.window(request.board, request.window)
@@ -116,7 +116,7 @@ class TopPage(WindowAnswer):
 
 
 @action("read")
-async def show_top(context: Context, request: ShowTop) -> TopPage:
+async def show_top(context: RankContext, request: ShowTop) -> TopPage:
     """Read a top-N page to fill a cache. It is never shed, because the cache limits its rate."""
     services = context.services
     placed = services.window(request.board, request.window)
@@ -126,23 +126,29 @@ async def show_top(context: Context, request: ShowTop) -> TopPage:
     return TopPage(page=page, lsn=view.lsn, as_of_ms=view.as_of, **about(placed, fresh))
 
 
+class WindowName(NamedTuple):
+    """A board and the ID of one of its windows."""
+
+    board: str
+    window: str
+
+
 @action("read")
-async def find_window(context: Context, request: RankRead) -> WindowAnswer:
+async def find_window(context: RankContext, request: RankRead) -> WindowName:
     """Resolve a window's name without reading its ranks."""
-    services = context.services
-    placed = services.window(request.board, request.window)
-    return WindowAnswer(**about(placed, services.freshness.of(services.queue.state)))
+    placed = context.services.window(request.board, request.window)
+    return WindowName(placed.board.name, placed.window.id)
 
 
 async def page_answer(
-    services: Services, placed: BoardWindow, limit: int, group: str | None = None
+    services: RankServices, placed: BoardWindow, limit: int, group: str | None = None
 ) -> PageAnswer:
     """Read the top of a window, or of one of its groups."""
     ranks = ranks_within(services, placed, group, is_page=True)
     return await _page(services, placed, await ranks.page(placed, 0, limit))
 
 
-async def _page(services: Services, placed: BoardWindow, view: View) -> PageAnswer:
+async def _page(services: RankServices, placed: BoardWindow, view: View) -> PageAnswer:
     entries = await completed(services, placed, view.entries)
     add_bands(placed, view, entries)
     fresh = services.freshness.shown(view.as_of)
@@ -183,7 +189,7 @@ class ShowMember(RankRead):
 
 
 @action("read", load=Reads.RANKS)
-async def show_member(context: Context, request: ShowMember) -> MemberAnswer:
+async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer:
     """Get a member's rank, score and neighbors."""
     services, exact = context.services, request.exact
     name_bytes(request.member)
@@ -202,7 +208,7 @@ async def show_member(context: Context, request: ShowMember) -> MemberAnswer:
 
 
 async def member_answer(
-    services: Services,
+    services: RankServices,
     placed: BoardWindow,
     member: str,
     neighbors: int,
@@ -233,7 +239,7 @@ async def member_answer(
 
 
 async def member_answers(
-    services: Services, placed: BoardWindow, members: Sequence[str]
+    services: RankServices, placed: BoardWindow, members: Sequence[str]
 ) -> list[MemberAnswer | NotRanked]:
     """Read several members of a window together, without neighbours."""
     views = await services.ranks.members(placed, members)
@@ -274,14 +280,14 @@ def _answer(
 
 
 async def _previous(
-    services: Services, placed: BoardWindow, member: str, group: str | None
+    services: RankServices, placed: BoardWindow, member: str, group: str | None
 ) -> PreviousRank | None:
     """A member's rank in the previous window; None if it has none there."""
     before = placed.counted.series.before(placed.window) if placed.ends else None
     if before is None:
         return None
     earlier = placed.board.place(before)
-    if is_gone(services.queue.state, earlier, services.board_now_ms()):
+    if is_gone(services.state, earlier, services.board_now_ms()):
         return None
     view = await ranks_within(services, earlier, group and group.partition(":")[0]).member(
         earlier, member, 0
@@ -293,7 +299,7 @@ async def _previous(
 
 
 async def ranks_of(
-    services: Services, board: str, window: str | None, members: Collection[str], after: str
+    services: RankServices, board: str, window: str | None, members: Collection[str], after: str
 ) -> dict[str, int]:
     """The ranks of members in a window (by name or id; None: the board's first one), once the rank
     store includes a write (by its position); none where that takes too long, or under load.
@@ -314,7 +320,7 @@ async def ranks_of(
 
 
 def _not_ranked(
-    services: Services, placed: BoardWindow, member: str, total: int, group: str | None = None
+    services: RankServices, placed: BoardWindow, member: str, total: int, group: str | None = None
 ) -> NotRanked:
     board, window = placed.board.name, placed.window
     error = NotRanked(
@@ -330,7 +336,7 @@ def _not_ranked(
             f"member: {member[:80]!r} {where} in window {window.id!r} of board {board!r}", total
         )
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
-    if services.queue.state.bans.hides(member.encode(), board):
+    if services.state.bans.hides(member.encode(), board):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
     elif placed.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"
@@ -340,7 +346,7 @@ def _not_ranked(
 
 
 async def completed(
-    services: Services, placed: BoardWindow, shown: Sequence[Ranked], *, details: bool = True
+    services: RankServices, placed: BoardWindow, shown: Sequence[Ranked], *, details: bool = True
 ) -> list[RankedEntry]:
     """Add exact times and data from SQLite to entries from Redis."""
     if not shown:

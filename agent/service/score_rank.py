@@ -7,7 +7,7 @@ from agent.errors import Malformed, OutOfRange
 from agent.region.overload import Reads
 from agent.score_text import SCORE_HINT, from_text
 from agent.service.answers import WindowAnswer, about
-from agent.service.dispatch import Context, RankRead, action
+from agent.service.dispatch import RankContext, RankRead, action
 
 
 class ScoreRankAnswer(WindowAnswer):
@@ -40,7 +40,7 @@ class ShowScoreRank(RankRead):
 
 
 @action("read", load=Reads.RANKS)
-async def show_score_rank(context: Context, request: ShowScoreRank) -> ScoreRankAnswer:
+async def show_score_rank(context: RankContext, request: ShowScoreRank) -> ScoreRankAnswer:
     """Get the rank that a score would have."""
     services, text = context.services, request.score_text()
     placed = services.window(request.board, request.window)

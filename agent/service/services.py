@@ -15,6 +15,7 @@ from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.region.counts import SAMPLES_MAX, Sample
 from agent.region.profiles import ProfileLookup
+from agent.region.rank_region import RankRegion
 from agent.region.region import Region
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
@@ -28,12 +29,35 @@ LARGE_ANSWER_ROWS = 100
 LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Services(Region):
-    """The region, plus the components that only actions and their callers use.
+@dataclass(frozen=True, kw_only=True)
+class RankServices(RankRegion):
+    """What the actions that read ranks use. Readers have nothing else.
+
+    registry: collects this process's metrics.
+    """
+
+    profiles: ProfileLookup
+    registry: CollectorRegistry = field(default_factory=CollectorRegistry)
+    large_answers: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
+    )
+    tokens: TokenStore = field(init=False)
+
+    def __post_init__(self) -> None:
+        """Create the services that follow from the others."""
+        super().__post_init__()
+        object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
+
+    def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
+        """Wait until an answer of so many rows may be made: of large ones only a few at once."""
+        return self.large_answers if rows > LARGE_ANSWER_ROWS else nullcontext()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Services(RankServices, Region):
+    """The region, plus the components that only an agent's actions and their callers use.
 
     leaving: removes this agent from the ring.
-    registry: collects this process's metrics.
     """
 
     exchange_server: ExchangeServer
@@ -43,27 +67,12 @@ class Services(Region):
     collector: Collector
     certifier: Certifier
     redis_scrubber: RedisScrubber
-    profiles: ProfileLookup
     disk: DiskRoom = field(default_factory=DiskRoom)
-    registry: CollectorRegistry = field(default_factory=CollectorRegistry)
-    large_answers: asyncio.Semaphore = field(
-        default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
-    )
-    tokens: TokenStore = field(init=False)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)
-
-    def __post_init__(self) -> None:
-        """Create the services that follow from the others."""
-        Region.__post_init__(self)
-        object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
 
     def process_state(self, kind: type[StateT]) -> StateT:
         """This agent's one instance of an action's private state, such as a cache."""
         if kind not in self._states:
             self._states[kind] = kind()
         return cast("StateT", self._states[kind])
-
-    def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
-        """Wait until an answer of so many rows may be made: of large ones only a few at once."""
-        return self.large_answers if rows > LARGE_ANSWER_ROWS else nullcontext()

@@ -17,7 +17,7 @@ from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.errors import NotFound
 from agent.limits import PAGE_DEFAULT
-from agent.region.region import is_gone
+from agent.region.rank_region import is_gone
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action

@@ -41,11 +41,14 @@ _server.set_forkserver_preload(["cluster.local_ring.preload"])
 
 
 class AgentProcess:
-    """A running agent process; its output goes to the file `log`."""
+    """A running agent process; its output goes to the file `log`.
 
-    def __init__(self, config: Path, log: Path) -> None:
+    With `reader`, its address and number of processes, it is a reader instead.
+    """
+
+    def __init__(self, config: Path, log: Path, reader: tuple[str, int] | None = None) -> None:
         # As a daemon it is not waited for when this process ends without stopping it.
-        arguments = (config, log, dict(os.environ))
+        arguments = (config, log, dict(os.environ), reader)
         self._process = _server.Process(target=_run, args=arguments, daemon=True)
         with safe_imports():
             self._process.start()
@@ -76,8 +79,10 @@ class AgentProcess:
         self.send_signal(signal.SIGKILL)
 
 
-def _run(config: Path, log: Path, environment: dict[str, str]) -> None:
-    """Run `python -m agent --config CONFIG` in the forked process."""
+def _run(
+    config: Path, log: Path, environment: dict[str, str], reader: tuple[str, int] | None
+) -> None:
+    """Run `python -m agent --config CONFIG`, or a reader, in the forked process."""
     from agent.__main__ import main  # noqa: PLC0415 -- only the forked process uses it
 
     os.environ.clear()  # the fork server has the environment from when it was started
@@ -87,6 +92,10 @@ def _run(config: Path, log: Path, environment: dict[str, str]) -> None:
     with log.open("ab") as output:
         for stream in (sys.stdout, sys.stderr):
             os.dup2(output.fileno(), stream.fileno())
+    if reader is not None:
+        from agent.reader.main import run  # noqa: PLC0415 -- likewise
+
+        sys.exit(run(config, *reader))
     sys.exit(main(["--config", str(config)]))
 
 

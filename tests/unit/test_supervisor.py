@@ -5,7 +5,7 @@ import sys
 
 SCRIPT = """
 import os, time
-from agent.supervisor import _Child, _Processes
+from agent.processes import Child, Processes
 
 orphan = os.fork()
 if not orphan:
@@ -19,8 +19,8 @@ def leave_once_orphan_is_reaped():
     except ProcessLookupError:
         return True
 
-processes = _Processes(os.open(os.devnull, os.O_RDONLY))
-processes.start(_Child("shard 0", leave_once_orphan_is_reaped))
+processes = Processes(os.open(os.devnull, os.O_RDONLY))
+processes.start(Child("shard 0", leave_once_orphan_is_reaped))
 raise SystemExit(processes.watch())
 """
 

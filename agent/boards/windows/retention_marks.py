@@ -191,6 +191,17 @@ class RetentionMarks:
         """The window up to which a series is collected; empty where nothing of it is."""
         return self._collected.get(series, "")
 
+    def collected_since(self, before: RetentionMarks) -> dict[bytes, str]:
+        """`collected` of each series in which it differs from an earlier version's."""
+        collected = () if self is before else self._collected.items()
+        return {series: upto for series, upto in collected if upto != before.collected(series)}
+
+    def with_collected(self, collected: Mapping[bytes, str]) -> RetentionMarks:
+        """Marks that also know these results of `collected_since`."""
+        marks = self.copy()
+        marks._collected |= collected
+        return marks
+
     def collects(self, space: bytes) -> bool:
         """Whether a space is collected: nothing of it is taken any more."""
         if not self._collected:

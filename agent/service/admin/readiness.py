@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from agent.errors import Refused
 from agent.projection.status import Phase
 from agent.region.shard_client import Answer, Request, ShardCall
-from agent.service.services import Services
+from agent.service.services import RankServices, Services
 from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
@@ -34,7 +34,7 @@ async def why_not_ready(services: Services, served: str, shards: Sequence[int]) 
     else:
         reasons = await _reasons(services, served)
     if not reasons and served == "ranks" and services.shards.count > 1:
-        return await _region_rank_reasons(services)
+        return await region_rank_reasons(services)
     return reasons
 
 
@@ -90,7 +90,8 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
     return [f"writes: {cause}" for cause in (causes or ([busy] if busy else []))]
 
 
-async def _region_rank_reasons(services: Services) -> list[str]:
+async def region_rank_reasons(services: RankServices) -> list[str]:
+    """List the reasons why the ranks of the other shards cannot be read."""
     try:
         missing = await services.ranks.sets.missing_shards()
     except Refused:

@@ -69,7 +69,7 @@ class ShardedRing:
         inc = incarnation.new_incarnation(
             self.now_ms, self._random.getrandbits(incarnation.RANDOM_BITS), self._newest_inc()
         )
-        ring = RING if shards == 1 else name_of_shard(RING, shard, shards)
+        ring = name_of_shard(RING, shard, shards)
         identity = Identity(ring, name, region, inc, self._random.getrandbits(62) + 1)
         return Node(region, shard, self._make_disk(identity, f"{name} {ring}"))
 

@@ -1,0 +1,103 @@
+"""A reader's routes: those of an agent, of which it serves some and forwards the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from copy import copy
+from typing import NoReturn
+
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+
+from agent.api import probes
+from agent.api.call import RankCall, runs_on_readers
+from agent.api.frontend import Frontend
+from agent.api.http.response import Response
+from agent.api.http.route import Route
+from agent.api.metrics import (
+    SERVER_METRICS,
+    Metric,
+    ServerSources,
+    TableCollector,
+    gauge,
+    merge_expositions,
+)
+from agent.api.routes import ROUTES
+from agent.api.server import Site
+from agent.errors import Unavailable
+from agent.reader.forwarding import forward
+from agent.reader.services import ReaderServices
+from agent.reader.shared_metrics import SharedMetrics
+from agent.service.admin.readiness import region_rank_reasons
+
+PUBLISH_S = 1.0
+NOT_LOADED = "definitions: shard 0 has not responded yet"
+
+
+class ReaderSources(ServerSources):
+    """What a reader's metrics are read from."""
+
+    services: ReaderServices
+
+
+def _definitions_age_s(of: ReaderSources) -> float | None:
+    heard_ms = of.services.follower.heard_ms
+    return None if heard_ms is None else (of.services.now_ms() - heard_ms) / 1_000
+
+
+READER_METRICS: tuple[Metric[ReaderSources], ...] = (
+    gauge(
+        "reader_definitions_age_seconds",
+        "Time since a reader last heard from shard 0; absent until it has.",
+        _definitions_age_s,
+    ),
+    gauge("process_up", "1 if this process of a reader is running.", lambda _of: 1.0),
+)
+
+
+class ReaderSite:
+    """The routes, probes and metrics of one process. The caller runs `publish_metrics`."""
+
+    def __init__(
+        self, services: ReaderServices, frontend: Frontend, shared: SharedMetrics, process: int
+    ) -> None:
+        self._services, self._shared, self._process = services, shared, process
+        table: tuple[Metric[ReaderSources], ...] = *SERVER_METRICS, *READER_METRICS
+        metrics = TableCollector(table, lambda: ReaderSources(frontend), services.counts)
+        self.site = Site([*self._routes()], self._check, metrics)
+
+    def _routes(self) -> Iterator[Route]:
+        own = {probes.ready: self._ready, probes.metrics: self._metrics}
+        for route in ROUTES:
+            if route.tag.name != "internal":
+                served = copy(route)
+                if not runs_on_readers(route):
+                    served.adapter = own.get(route.function, forward)
+                yield served
+
+    def _check(self, route: Route, _parts: Mapping[str, str]) -> None:
+        is_empty = self._services.follower.heard_ms is None
+        if is_empty and route.adapter is not forward and route.tag.name != "agent":
+            hint = "check that shard 0 is running at ring.machines, and use another URL meanwhile"
+            raise Unavailable("busy", "this reader has not loaded the definitions yet", hint=hint)
+
+    async def _ready(self, call: RankCall) -> Response:
+        services, served = self._services, probes.ready_for(call)
+        reasons = [NOT_LOADED] if services.follower.heard_ms is None else []
+        if served == "ranks":
+            reasons += await region_rank_reasons(services)
+        return probes.readiness_response(call, reasons)
+
+    async def _metrics(self, _call: RankCall) -> Response:
+        self._publish()
+        text = merge_expositions(self._shared.texts(), "process")
+        return Response(text.encode(), CONTENT_TYPE_LATEST)
+
+    def _publish(self) -> None:
+        self._shared.publish(self._process, generate_latest(self._services.registry))
+
+    async def publish_metrics(self) -> NoReturn:
+        """Share this process's metrics with the others until cancelled."""
+        while True:
+            self._publish()
+            await asyncio.sleep(PUBLISH_S)

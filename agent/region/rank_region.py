@@ -1,0 +1,125 @@
+"""What reading ranks needs: the part of a region that both agents and readers have."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from agent.boards.bans import BanIndex
+from agent.boards.catalog import Board, BoardWindow, Catalog
+from agent.boards.erasures import Erasures
+from agent.boards.windows.retention_marks import RetentionMarks
+from agent.config import Config
+from agent.entry import rfc3339
+from agent.errors import NotFound
+from agent.gossip.ring_secret import Secrets
+from agent.ranks.reads import Ranks
+from agent.region.consistency import FreshnessCache
+from agent.region.counts import Counts
+from agent.region.overload import Overload
+from agent.region.shard_client import Shards
+from agent.region.standings import Standings
+
+OPEN_WINDOWS_MAX = 10_000
+
+
+class Policy(Protocol):
+    """The part of a shard's state that rank reads use. An object that changes is replaced."""
+
+    @property
+    def catalog(self) -> Catalog:
+        """The boards."""
+
+    @property
+    def bans(self) -> BanIndex:
+        """The active bans."""
+
+    @property
+    def erased(self) -> Erasures:
+        """The erasures that Redis may not show yet, or more."""
+
+    @property
+    def marks(self) -> RetentionMarks:
+        """At least the marks of collected windows."""
+
+    @property
+    def lsn(self) -> int:
+        """The position in this process's log; 0 without one."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RankRegion(ABC):
+    """Access to the region's Redis and to its shards.
+
+    now_ms: the physical clock, for `as_of`.
+    windows: a cache of open windows, by the names that clients use.
+    """
+
+    config: Config
+    secrets: Secrets
+    shards: Shards
+    ranks: Ranks
+    standings: Standings
+    now_ms: Callable[[], int]
+    counts: Counts = field(default_factory=Counts)
+    freshness: FreshnessCache = field(init=False)
+    overload: Overload = field(init=False)
+    windows: dict[tuple[str, str | None], BoardWindow] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        """Create the derived components."""
+        object.__setattr__(self, "overload", Overload(self.config.api.late_ms_max))
+        object.__setattr__(self, "freshness", FreshnessCache(self.now_ms))
+
+    @property
+    @abstractmethod
+    def state(self) -> Policy:
+        """The newest definitions and bans that this process has."""
+
+    @abstractmethod
+    def board_now_ms(self) -> int:
+        """The boards' time in ms since 1970: for entries without `at`, and for ends of windows."""
+
+    @abstractmethod
+    async def refresh_policy(self) -> None:
+        """Make `state` include the definitions that shard 0 has acknowledged, if it responds."""
+
+    def window(self, name: str, text: str | None) -> BoardWindow:
+        """A window of a board in use; see `window_of`."""
+        state = self.state
+        board = state.catalog.board(name)
+        placed = self.windows.get((name, text))
+        if placed is not None and placed.board is board:
+            window = placed.window
+            if window.start_ms <= self.board_now_ms() < window.end_ms:
+                return placed
+        placed = window_of(self, state, board, text)
+        if not placed.slides and self.board_now_ms() < placed.window.end_ms:
+            if len(self.windows) >= OPEN_WINDOWS_MAX:
+                self.windows.clear()
+            self.windows[name, text] = placed
+        return placed
+
+
+def window_of(region: RankRegion, state: Policy, board: Board, text: str | None) -> BoardWindow:
+    """A window by name (the one open now) or id, by default the first one; or `unknown_window`."""
+    now_ms = region.board_now_ms()
+    placed = board.place(board.resolve(text, now_ms))
+    if is_gone(state, placed, now_ms):
+        over = placed.expires_ms if placed.expires_ms is not None else placed.window.end_ms
+        raise NotFound(
+            "unknown_window",
+            f"window: {placed.window.id!r} of board {board.name!r} expired at {rfc3339(over)}",
+            hint="`keep` in the board definition sets how long windows are retained after their"
+            " grace period",
+        )
+    return placed
+
+
+def is_gone(state: Policy, placed: BoardWindow, now_ms: int) -> bool:
+    """Whether a window has expired by this process's clock, or was collected in all regions."""
+    if placed.expires_ms is not None and placed.expires_ms <= now_ms:
+        return True
+    return not placed.slides and state.marks.collects(placed.space)
