@@ -29,6 +29,8 @@ PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # about which it is known since when they are as they are
 CACHE_CONTROL = "private, max-age=1"
 
+PageKey: TypeAlias = tuple[str, str, int, bool, bool]
+"""The board, the window's ID, the limit, and whether the page has profiles and is public."""
 _Stamp: TypeAlias = tuple[object, object, object]
 
 
@@ -52,12 +54,12 @@ class TopPages:
 
     def __init__(self, overload: Overload) -> None:
         self._overload = overload
-        self._pages: dict[tuple[str, str, int, bool], _Kept] = {}  # the oldest first
+        self._pages: dict[PageKey, _Kept] = {}  # the oldest first
         self._since: LRUCache[str, tuple[_Stamp, int]] = LRUCache(BOARDS_MAX)
-        self._refills: dict[tuple[str, str, int, bool], asyncio.Event] = {}
+        self._refills: dict[PageKey, asyncio.Event] = {}
 
     @contextmanager
-    def refilling(self, key: tuple[str, str, int, bool]) -> Iterator[None]:
+    def refilling(self, key: PageKey) -> Iterator[None]:
         """Mark a page as being read. Call `answer` before the next turn of the event loop."""
         ended = self._refills[key] = asyncio.Event()
         try:
@@ -67,7 +69,7 @@ class TopPages:
             if self._refills.get(key) is ended:
                 del self._refills[key]
 
-    async def wait_for_refill(self, key: tuple[str, str, int, bool]) -> bool:
+    async def wait_for_refill(self, key: PageKey) -> bool:
         """Wait if another request is reading a page, so that an expired one is built only once.
 
         Returns whether it waited. The page may still be missing, for example after an error.
@@ -85,13 +87,13 @@ class TopPages:
 
     def find(
         self,
-        key: tuple[str, str, int, bool],
+        key: PageKey,
         state: Policy,
         now_ms: int,
         request: web.BaseRequest,
         lag_ms_max: int | None,
     ) -> Response | None:
-        """The response with a cached page; None if it has to be read. `key`: see `answer`."""
+        """The response with a cached page; None if it has to be read."""
         kept = self._pages.get(key)
         kept_ms = KEPT_UNDER_LOAD_MS if self._overload.gives_way(Reads.TOPS) else KEPT_MS
         if kept is None or not 0 <= now_ms - kept.made_ms < kept_ms:
@@ -104,7 +106,7 @@ class TopPages:
 
     def answer(
         self,
-        key: tuple[str, str, int, bool],
+        key: PageKey,
         state: Policy,
         now_ms: int,
         page: PageAnswer,
@@ -113,10 +115,7 @@ class TopPages:
         *,
         keep: bool,
     ) -> Response:
-        """The response with a page that was just read; caches it if `keep`.
-
-        key: board, window's id, limit.
-        """
+        """The response with a page that was just read; caches it if `keep`."""
         tag = tag_of(page)
         whole = encode(page, JSON)
         head = whole[: whole.rindex(b":") + 1]

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 
+from msgspec import UNSET
+
 from agent.api.call import RankCall
 from agent.api.http.bodies import JSON, answer_media, not_modified
 from agent.api.http.problem import problem_of
 from agent.api.http.response import Response
 from agent.api.page_cache import PAGE_ENTRIES_MAX, tag_of
+from agent.api.public_pages import PUBLIC
 from agent.errors import Refused, drop_frames
+from agent.region.overload import Reads
 from agent.service.bulk_reads import ReadsAnswer
 from agent.service.dispatch import dispatch
 from agent.service.ranks import ShowTop, show_top
@@ -18,7 +22,7 @@ from agent.service.ranks import ShowTop, show_top
 async def cached_page(call: RankCall) -> Response:
     """Serve a page with its ETag. Top-N pages in JSON go through the cache."""
     query, request = call.query, call.request
-    if (
+    if call.caller is PUBLIC or (
         not query["offset"]
         and query["limit"] <= PAGE_ENTRIES_MAX
         and query["cursor"] is None
@@ -38,7 +42,8 @@ async def cached_page(call: RankCall) -> Response:
 async def _top_page(call: RankCall) -> Response:
     services, cache, query = call.services, call.frontend.top, call.query
     board, window, limit = call.parts["board"], query["window"], query["limit"]
-    key = board, services.window(board, window).window.id, limit, query["profiles"]
+    is_public = call.caller is PUBLIC
+    key = board, services.window(board, window).window.id, limit, query["profiles"], is_public
     state, now_ms = services.state, services.now_ms()
     cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is None and await cache.wait_for_refill(key):
@@ -46,6 +51,8 @@ async def _top_page(call: RankCall) -> Response:
         cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is not None:
         return cached
+    if is_public:  # anyone can request more distinct pages than the cache holds
+        services.overload.check(Reads.RANKS)
     since = cache.since(state, board)
     request = ShowTop(board=board, window=window, limit=limit, max_lag_ms=query["max_lag_ms"])
     request.profiles = query["profiles"]
@@ -54,7 +61,9 @@ async def _top_page(call: RankCall) -> Response:
     # Where another agent of the region projects, the lsn is one of its log.
     is_current = top.lsn >= since or not services.ranks.sets.watermarks.follows
     keep = is_current and services.config.api.cache_top_pages
-    key = board, top.window, limit, query["profiles"]
+    key = board, top.window, limit, query["profiles"], is_public
+    for entry in top.page.entries if is_public else ():
+        entry.data = UNSET
     return cache.answer(key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep)
 
 

@@ -10,6 +10,7 @@ from agent.api.http.openapi import encoded
 from agent.api.http.response import Response
 from agent.api.http.route import Route, tagged
 from agent.api.probes import ReadyAnswer
+from agent.api.public_pages import is_public
 from agent.api.queries import (
     ACK,
     ACK_CODES,
@@ -183,6 +184,7 @@ _RANKS = (
         "/v1/boards/{board}/entries",
         ranks.show_page,
         adapter=cached_page,
+        is_public=is_public,
         answer=PageAnswer,
         query=(WINDOW, OFFSET, LIMIT, CURSOR, AFTER, MAX_LAG, GROUP, PROFILES),
         codes=RANK_CODES,

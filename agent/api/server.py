@@ -33,12 +33,14 @@ from agent.api.http.tls_site import TlsRequired, check_transport, has_stale_cont
 from agent.api.live import EVENT_STREAM
 from agent.api.metrics import METRICS, Sources, TableCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer
+from agent.api.public_pages import PUBLIC, public_headers
 from agent.api.routes import ROUTES
 from agent.api.while_joining import check_joined
 from agent.background_loop import is_set_within
-from agent.errors import Malformed, Unavailable, drop_frames
+from agent.errors import Forbidden, Malformed, Unauthorized, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
 from agent.service.services import Services
+from agent.service.tokens import Token
 from agent.tls import TLS_REQUIRED
 
 if TYPE_CHECKING:  # optional at run time
@@ -138,7 +140,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
 
     async def handle(request: web.BaseRequest) -> AnyResponse:
         began_s = perf_counter()
-        counts, durations, route = unknown, not_shown, None
+        counts, durations, route, caller = unknown, not_shown, None, None
         server.spoke(request.protocol)
         try:
             path, _, text = request.raw_path.partition("?")
@@ -146,10 +148,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             counts, durations, route = target.counts, target.durations, target.route
             if tls.cert_file:
                 check_transport(tls, auth, request, route.path)
-            if route.url_caller is not None and auth.by_url(request, text):
-                caller = route.url_caller(services, values, text)
-            else:
-                caller = route.caller(auth, request, values)
+            caller = _caller(frontend, site, request, route, values, text)
             site.check(route, values)
             query = route.parse_query(text) if text else target.no_query
             route.check_body(request)
@@ -170,6 +169,8 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
+        if caller is PUBLIC:
+            response.headers.update(public_headers(response.status))
         if tls.mutual and has_stale_context(tls, request):
             response.force_close()
         took_s = perf_counter() - began_s
@@ -181,6 +182,28 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
 
     frontend.live.keep = server.spoke
     return handle
+
+
+def _caller(
+    frontend: Frontend,
+    site: Site,
+    request: web.BaseRequest,
+    route: Route,
+    values: Mapping[str, str],
+    query: str,
+) -> Token:
+    """Authorize a request: by a token in its URL or header, or because it is for a public page."""
+    if route.url_caller is not None and frontend.auth.by_url(request, query):
+        return route.url_caller(frontend.services, values, query)
+    try:
+        return route.caller(frontend.auth, request, values)
+    except (Unauthorized, Forbidden):
+        if route.is_public is None or hdrs.AUTHORIZATION in request.headers:
+            raise
+        site.check(route, values)  # without the definitions, it is unknown what is public
+        if not route.is_public(frontend.services, route, values, query):
+            raise
+        return PUBLIC
 
 
 def _error_response(request: web.BaseRequest, route: Route | None, error: Exception) -> Response:

@@ -103,6 +103,7 @@ class Definition(
     - `best_of`: on a `sum` or `mean` board that keeps results, count only each member's best N.
     - `bands`: named ranges of ranks, such as reward tiers.
     - `groups`: up to four groupings, such as by country or league, with ranks within each group.
+    - `public`: serve the top page without a token, and without `data`.
     """
 
     rule: Rule
@@ -131,6 +132,7 @@ class Definition(
     best_of: Annotated[Whole, msgspec.Meta(ge=1, le=BEST_OF_MAX)] | None = None
     bands: Bands | None = None
     groups: Groupings | None = None
+    public: bool = False
 
     @property
     def rule_type(self) -> type[ScoringRule]:

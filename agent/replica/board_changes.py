@@ -69,6 +69,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.SCHEDULES, any(spec.every for spec in definition.windows)),
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
+        (features.PUBLIC, definition.public),
         (features.GROUPS, definition.groups),
         (features.REWARDS, definition.bands or any(each.bands for each in definition.groups or ())),
     ):

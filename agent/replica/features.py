@@ -26,6 +26,7 @@ ADD_RANGE = "add_range"  # the board option `add`
 SCHEDULES = "schedules"  # seasons with `every`
 ONE_LIST = "one_list"  # shard 0 certifies one list for all shards, and decides when windows expire
 KEY_HISTORY = "key_history"  # the cells of recent keys, and of archived duplicates
+PUBLIC = "public"  # the board option
 
 FEATURES = frozenset(
     {
@@ -48,5 +49,6 @@ FEATURES = frozenset(
         SCHEDULES,
         ONE_LIST,
         KEY_HISTORY,
+        PUBLIC,
     }
 )

@@ -371,6 +371,7 @@ class BoardOptions(TypedDict, total=False):
     groups: Sequence[Grouping] | None
     best_of: int | None
     bands: Sequence[Band] | None
+    public: bool
 
 
 class Definition(BoardOptions):

@@ -53,6 +53,7 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
 
     def decorate(command: Command) -> Command:
         for option in (
+            click.option("--public", is_flag=True, help="Serve the top page without a token."),
             BAND_OPTION,
             click.option(
                 "--best-of", type=int, help="With --keep-results: count only the best N results."
@@ -125,6 +126,7 @@ def _fields(
     bands: tuple[str, ...] = (),
     rate: str | None,
     keep_results: bool,
+    public: bool = False,
     **others: Any,
 ) -> dict[str, Any]:
     ranges = {
@@ -133,6 +135,7 @@ def _fields(
     }
     definition: dict[str, Any] = {"rule": rule, **others}
     definition["grow_only"] = True if grow_only else None
+    definition["public"] = True if public else None
     definition["windows"] = [_window(text) for text in windows] or None
     definition["columns"] = [parse_column(text) for text in columns] or None
     definition["groups"] = [*map(parse_grouping, others.get("groups", ()))] or None
@@ -241,7 +244,9 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
 @click.option(
     "--unset",
     multiple=True,
-    type=click.Choice(("ties", "score", "add", "rate", "bands", "grow-only", "key-retention")),
+    type=click.Choice(
+        ("ties", "score", "add", "rate", "bands", "grow-only", "key-retention", "public")
+    ),
     help="Restore this option's default; 'score' is --min and --max, 'add' both --add bounds.",
 )
 @dry_run_option
@@ -410,6 +415,7 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
         rule = definition["rule"]
         rule += ", low" if definition["order"] == "low" else ""
         rule += ", grow-only" if definition["grow_only"] else ""
+        rule += ", public" if definition.get("public") else ""
         rule += f", best {definition['best_of']}" if "best_of" in definition else ""
         made.add_row(
             one["board"],

@@ -91,6 +91,8 @@ class Route:
     statuses: those of a successful response.
     url_caller: finds the caller of a URL that holds a token, given the services, the path's
         variable parts and the query; None where the route takes no such URLs.
+    is_public: whether a request needs no token, given the services, this route, the path's
+        variable parts and the query; None if it always does.
     """
 
     method: Literal["GET", "PUT", "PATCH", "POST", "DELETE"]
@@ -110,6 +112,7 @@ class Route:
     headers: tuple[tuple[str, str], ...] = ()
     statuses: tuple[int, ...] = (200,)
     url_caller: Callable[[Any, Mapping[str, str], str], Token] | None = None
+    is_public: Callable[[Any, Route, Mapping[str, str], str], bool] | None = None
     body_required: bool = field(init=False, default=True)
     tag: Tag = field(init=False)
     action: Action[Any, Any] = field(init=False)

@@ -61,6 +61,7 @@ class FullDefinition(msgspec.Struct):
     bands: list[Band] | UnsetType = UNSET
     groups: list[Grouping] | UnsetType = UNSET
     add: AddRange | UnsetType = UNSET
+    public: bool | UnsetType = UNSET
 
 
 class EffectiveRange(msgspec.Struct):
@@ -190,6 +191,7 @@ def full(definition: Definition) -> FullDefinition:
         bands=definition.bands or UNSET,
         groups=definition.groups or UNSET,
         add=definition.add or UNSET,
+        public=definition.public or UNSET,
     )
 
 

@@ -10,10 +10,10 @@ from typing import NamedTuple
 import aiohttp
 import pytest
 import pytest_asyncio
-from cluster.chaos.ranks import RankServer
 
 from agent.api.call import runs_on_readers
 from agent.api.routes import ROUTES
+from cluster.chaos.ranks import RankServer
 from cluster.commands.final_export import verify
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing

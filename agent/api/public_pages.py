@@ -1,0 +1,38 @@
+"""Decides what a caller without a token may read: the top page of a public board."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from aiohttp import hdrs
+
+from agent.api.http.route import Route
+from agent.api.page_cache import PAGE_ENTRIES_MAX
+from agent.service.services import RankServices
+from agent.service.tokens import NO_TOKEN, Token
+
+PUBLIC = Token("public", NO_TOKEN, frozenset({"read"}))
+_FREE = ("window", "limit", "max_lag_ms")  # every other parameter must have its default
+
+
+def is_public(services: RankServices, route: Route, parts: Mapping[str, str], text: str) -> bool:
+    """Whether a request for a page, with this query string, needs no token."""
+    board = services.state.catalog.find(parts["board"])
+    if board is None or board.definition is None or not board.definition.public:
+        return False
+    query, defaults = route.parse_query(text), route.defaults()
+    limit = query["limit"]
+    return (
+        isinstance(limit, int)
+        and limit <= PAGE_ENTRIES_MAX
+        and all(value == defaults[name] for name, value in query.items() if name not in _FREE)
+    )
+
+
+def public_headers(status: int) -> dict[str, str]:
+    """What lets any web page read a response, and a CDN keep a page for callers without a token."""
+    return {
+        hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
+        hdrs.CACHE_CONTROL: "public, max-age=1" if status < 400 else "no-store",
+        hdrs.VARY: hdrs.AUTHORIZATION,
+    }

@@ -1,0 +1,91 @@
+"""A reader with TLS, tokens and Redis replicas, and the settings that it rejects."""
+
+import socket
+from functools import partial
+
+import aiohttp
+import pytest
+
+from cluster.local_ring import rank_servers
+from cluster.local_ring.reader import LocalReader
+from cluster.local_ring.ring import LocalRing
+from tests.integration.api.test_api_auth import TOKENS
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.tls_rig import strict_context
+from tests.waiting import eventually
+
+ENTRIES = "/v1/boards/cup/entries"
+
+
+async def test_reader_with_tls_tokens_and_replicas(tmp_path):
+    await Cli().says("tls", "init", "eu", "--dir", tmp_path)
+    (tmp_path / "tokens.toml").write_text(TOKENS)
+    files = {"cert_file": "eu.pem", "key_file": "eu.key", "ca_file": "ca.pem"}
+    settings = {
+        "ring": {"shards": 1},
+        "auth": {"tokens_file": str(tmp_path / "tokens.toml")},
+        "tls": {name: str(tmp_path / file) for name, file in files.items()} | {"mutual": True},
+        "redis": {"read": "replica"},
+    }
+    connector = aiohttp.TCPConnector(ssl=strict_context(tmp_path / "ca.pem"))
+    async with (
+        rank_servers.sentinels(tmp_path / "redis") as redis,
+        LocalRing([], settings=settings, redis_urls={"eu": redis.url}) as ring,
+        aiohttp.ClientSession(connector=connector) as session,
+    ):
+        agent = await ring.add("eu", start=False)
+        ring.change("eu", "ring", "advertise", agent.url.replace("http:", "https:"))
+        ring.launch("eu")
+        async with LocalReader(agent) as reader:
+
+            async def ask(token, method, path, body=None, scheme="https"):
+                url = f"{scheme}://127.0.0.1:{reader.port}"
+                headers = {"Authorization": f"Bearer {token}"} if token else {}
+                async with session.request(method, url + path, json=body, headers=headers) as it:
+                    return it.status, await it.json()
+
+            async def scores(token, query=""):
+                _, page = await ask(token, "GET", ENTRIES + query)
+                return [(row["score"], row.get("data")) for row in page.get("entries", ())]
+
+            board, entry = {"rule": "best", "public": True}, {"member": "a", "score": 1, "data": 7}
+            assert (await ask("game", "PUT", "/v1/boards/cup", board))[0] == 403
+            assert (await ask("boss", "PUT", "/v1/boards/cup", board))[0] == 200
+            assert (await ask("", "POST", ENTRIES, entry))[0] == 401
+            assert (await ask("game", "POST", ENTRIES, entry))[0] == 200
+            await eventually(partial(scores, "reader"), equals=[(1, 7)], poll_s=0.1)
+            await eventually(partial(scores, ""), equals=[(1, None)], poll_s=0.1)
+            for token, status in (("", 401), ("season", 403), ("reader", 200)):
+                assert (await ask(token, "GET", f"{ENTRIES}/a"))[0] == status
+            assert (await ask("reader", "GET", ENTRIES, scheme="http"))[0] == 403, "plaintext"
+
+            # A replica that has lost its primary must not be read for long.
+            primary = await redis.primary()
+            for server in redis.servers:
+                if server is not primary and (await server.ask("ROLE"))[0] == b"slave":
+                    await server.ask("CONFIG", "SET", "masterauth", "wrong")
+            await primary.ask("CLIENT", "KILL", "TYPE", "replica")
+            assert (await ask("game", "POST", ENTRIES, entry | {"score": 2}))[0] == 200
+            await eventually(partial(scores, "reader"), equals=[(2, 7)], poll_s=0.1)
+
+
+@pytest.mark.parametrize(
+    ("url", "listen", "named"),
+    [
+        ("embedded", "127.0.0.1:0", "redis.url: a reader needs an external Redis"),
+        ("redis://127.0.0.1:1", "7501", "--listen: expected HOST:PORT"),
+        ("redis://127.0.0.1:1", "127.0.0.1:{taken}", "--listen: 127.0.0.1:"),
+    ],
+)
+async def test_unusable_settings_are_named(tmp_path, url, listen, named):
+    (tmp_path / "ring.secret").write_text("0" * 64)
+    (config := tmp_path / "eu.toml").write_text(
+        '[agent]\nregion = "eu"\n[ring]\nname = "r"\nsecret_file = "ring.secret"\n'
+        f'[redis]\nurl = "{url}"\n'
+    )
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as other:
+        listen = listen.format(taken=other.getsockname()[1])
+        result = await Cli().call("reader", "--config", config, "--listen", listen, "--processes=2")
+    assert result.exit_code != 0
+    assert named in result.stderr
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["eu.toml", "ring.secret"]
