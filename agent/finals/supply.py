@@ -30,6 +30,7 @@ logger = structlog.get_logger()
 
 MISSING_S = 300.0  # a current list that no agent has provided for so long is a problem
 EARLIER_RETRY_S = 60.0
+BACKOFF_MAX_S = 10.0
 CHUNK_RETRIES = 10
 REST_TIMES = 4  # the pause after a failed attempt, as a multiple of its duration
 
@@ -105,7 +106,7 @@ class Supply:
                 await run_job(lambda job: self._lists.cover_all(job.rest))
                 self._are_covered = True
             return min((each.due_s - began_s for each in self._wanted.values()), default=None)
-        held = max(due, key=lambda each: (self._wanted[each].need, -each.members))
+        held = min(due, key=self._order)
         wanted = self._wanted[held]
         try:
             is_stored = await self.obtain(held)
@@ -115,10 +116,16 @@ class Supply:
             self._wanted.pop(held, None)
         else:
             now_s = time.monotonic()
-            retry_s = EARLIER_RETRY_S if wanted.need == Need.EARLIER else self._retry_s
-            wanted.due_s = now_s + max(retry_s, REST_TIMES * (now_s - began_s))
             wanted.failed_s = wanted.failed_s or now_s
+            retry_s = EARLIER_RETRY_S if wanted.need == Need.EARLIER else self._retry_s
+            backoff_s = min(BACKOFF_MAX_S, (now_s - wanted.failed_s) / REST_TIMES)
+            wanted.due_s = now_s + max(retry_s, backoff_s, REST_TIMES * (now_s - began_s))
         return 0.0
+
+    def _order(self, held: Held) -> tuple[float, int, int]:
+        """First attempts go by need. Retries take turns, so that lost lists block no others."""
+        wanted = self._wanted[held]
+        return wanted.due_s, -wanted.need, held.members
 
     async def obtain(self, held: Held) -> bool:
         """Make one attempt now; returns whether the list was stored.
