@@ -24,6 +24,9 @@ from agent.region.rank_region import Policy
 from agent.service.answers import PageAnswer
 
 KEPT_MS, KEPT_UNDER_LOAD_MS = 1_000, 10_000
+# A process that does not project cannot tell when Redis shows a ban. Until it normally does, pages
+# are kept only briefly.
+PROJECTED_MS, KEPT_BRIEFLY_MS = 1_000, 100
 PAGES_MAX = 256  # about 30 KB each at the most
 PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # about which it is known since when they are as they are
@@ -47,6 +50,7 @@ class _Kept:
     head: bytes
     tag: str
     as_of: Mapping[str, int | None]
+    is_brief: bool
 
 
 class TopPages:
@@ -56,6 +60,7 @@ class TopPages:
         self._overload = overload
         self._pages: dict[PageKey, _Kept] = {}  # the oldest first
         self._since: LRUCache[str, tuple[_Stamp, int]] = LRUCache(BOARDS_MAX)
+        self._changed: LRUCache[str, tuple[_Stamp, int]] = LRUCache(BOARDS_MAX)
         self._refills: dict[PageKey, asyncio.Event] = {}
 
     @contextmanager
@@ -85,6 +90,13 @@ class TopPages:
         self._since[board] = _policy_of(state, board), state.lsn
         return state.lsn
 
+    def is_new(self, state: Policy, board: str, now_ms: int) -> bool:
+        """Whether the board's definition or bans were first seen less than PROJECTED_MS ago."""
+        before = self._changed.get(board)
+        if before is None or before[0] != _policy_of(state, board):
+            before = self._changed[board] = _policy_of(state, board), now_ms
+        return now_ms - before[1] < PROJECTED_MS
+
     def find(
         self,
         key: PageKey,
@@ -96,6 +108,8 @@ class TopPages:
         """The response with a cached page; None if it has to be read."""
         kept = self._pages.get(key)
         kept_ms = KEPT_UNDER_LOAD_MS if self._overload.gives_way(Reads.TOPS) else KEPT_MS
+        if kept is not None and kept.is_brief:
+            kept_ms = KEPT_BRIEFLY_MS
         if kept is None or not 0 <= now_ms - kept.made_ms < kept_ms:
             return None
         if kept.policy != _policy_of(state, key[0]):
@@ -114,6 +128,7 @@ class TopPages:
         request: web.BaseRequest,
         *,
         keep: bool,
+        is_brief: bool = False,
     ) -> Response:
         """The response with a page that was just read; caches it if `keep`."""
         tag = tag_of(page)
@@ -122,7 +137,7 @@ class TopPages:
         if keep:
             if self._pages.pop(key, None) is None and len(self._pages) >= PAGES_MAX:
                 del self._pages[next(iter(self._pages))]
-            self._pages[key] = _Kept(now_ms, _policy_of(state, key[0]), head, tag, as_of)
+            self._pages[key] = _Kept(now_ms, _policy_of(state, key[0]), head, tag, as_of, is_brief)
         return _response(head, page.max_lag_ms, tag, request)
 
 

@@ -59,12 +59,16 @@ async def _top_page(call: RankCall) -> Response:
     with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
         top = await dispatch(services, call.caller, show_top, request)
     # Where another agent of the region projects, the lsn is one of its log.
-    is_current = top.lsn >= since or not services.ranks.sets.watermarks.follows
+    follows = services.ranks.sets.watermarks.follows
+    is_current = top.lsn >= since or not follows
+    is_brief = not follows and cache.is_new(state, board, now_ms)
     keep = is_current and services.config.api.cache_top_pages
     key = board, top.window, limit, query["profiles"], is_public
     for entry in top.page.entries if is_public else ():
         entry.data = UNSET
-    return cache.answer(key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep)
+    return cache.answer(
+        key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep, is_brief=is_brief
+    )
 
 
 async def read_batch(call: RankCall) -> ReadsAnswer:

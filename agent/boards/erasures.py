@@ -53,6 +53,14 @@ class Tombstone(NamedTuple):
     confirmed: Mapping[str, int]
 
 
+class HashChanges(NamedTuple):
+    """All keys, the number of erased names, and the buckets of tombstone IDs that have changed."""
+
+    keys: frozenset[bytes]
+    names: int
+    buckets: dict[int, bytes]
+
+
 def key_cell(key: bytes) -> tuple[Key, Value]:
     """The cell of a key for hashing names."""
     return (ERASED_SPACE, KEY_MEMBER, bytes([Kind.FLAG]) + key), (1, 0, b"")
@@ -127,6 +135,20 @@ class Erasures:
         """The same erasures, for `take`."""
         erasures = copy(self)
         erasures._named = self._named.copy()
+        return erasures
+
+    def hashes_since(self, before: Erasures) -> HashChanges | None:
+        """What `with_hashes` needs to catch up from an earlier version; None if nothing."""
+        if (self._keys, self._count) == (before._keys, before._count):
+            return None
+        return HashChanges(self._keys, self._count, dict(self._ids.changes_since(before._ids)))
+
+    def with_hashes(self, changes: HashChanges) -> Erasures:
+        """Erasures that recognize the same names as the source of the changes, but hold none."""
+        erasures = self.copy()
+        erasures._keys, erasures._count = changes.keys, changes.names
+        for index, bucket in changes.buckets.items():
+            erasures._ids = erasures._ids.replaced(index, bucket)
         return erasures
 
     def with_rows(self, rows: Iterable[Row]) -> Erasures:

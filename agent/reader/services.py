@@ -70,9 +70,9 @@ class ReaderServices(RankServices):
         """The boards' time in ms since 1970."""
         return self.follower.board_now_ms()
 
-    async def refresh_policy(self) -> None:
-        """Fetch shard 0's newest definitions, if it responds."""
-        await self.follower.refresh()
+    async def refresh_policy(self) -> bool:
+        """Fetch shard 0's newest definitions; returns whether it responded."""
+        return await self.follower.refresh()
 
 
 def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:

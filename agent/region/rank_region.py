@@ -38,7 +38,7 @@ class Policy(Protocol):
 
     @property
     def erased(self) -> Erasures:
-        """The erasures that Redis may not show yet, or more."""
+        """At least the hashes of erased names."""
 
     @property
     def marks(self) -> RetentionMarks:
@@ -83,8 +83,8 @@ class RankRegion(ABC):
         """The boards' time in ms since 1970: for entries without `at`, and for ends of windows."""
 
     @abstractmethod
-    async def refresh_policy(self) -> None:
-        """Make `state` include the definitions that shard 0 has acknowledged, if it responds."""
+    async def refresh_policy(self) -> bool:
+        """Make `state` include the definitions that shard 0 has acknowledged; False if it fails."""
 
     def window(self, name: str, text: str | None) -> BoardWindow:
         """A window of a board in use; see `window_of`."""

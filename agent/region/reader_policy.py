@@ -1,4 +1,4 @@
-"""A reader's copy of shard 0's definitions and bans, in memory.
+"""A reader's copy of shard 0's definitions, bans and erasures, in memory.
 
 A reader names the version that it has, and gets the differences from that version to the newest.
 Shard 0 remembers a few recent versions and nothing about its readers, so it never waits for one.
@@ -21,7 +21,7 @@ from cachetools import TTLCache
 from agent.background_loop import BackgroundLoop
 from agent.boards.bans import BanIndex
 from agent.boards.catalog import Catalog
-from agent.boards.erasures import Erasures
+from agent.boards.erasures import Erasures, HashChanges
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Value
 from agent.errors import Refused
@@ -37,18 +37,13 @@ RETRY_S = 0.2
 
 @dataclass(frozen=True, slots=True)
 class PolicyVersion:
-    """A `Policy` under a random number; 0 for the empty one.
-
-    erased: always empty, because a reader hides an erased name once Redis does. It is replaced
-        after an erasure, which invalidates cached pages.
-    """
+    """A `Policy` under a random number; 0 for the empty one."""
 
     number: int = 0
     catalog: Catalog = field(default_factory=Catalog)
     bans: BanIndex = field(default_factory=BanIndex)
     marks: RetentionMarks = field(default_factory=RetentionMarks)
     erased: Erasures = field(default_factory=Erasures)
-    erasures: int = 0
     lsn: int = 0
 
 
@@ -60,7 +55,7 @@ class PolicyChanges(msgspec.Struct):
     boards: dict[str, dict[bytes, Value]]
     bans: dict[int, bytes]
     collected: dict[bytes, str]
-    erasures: int
+    erased: HashChanges | None
 
 
 class PolicyRequest(NamedTuple):
@@ -90,13 +85,9 @@ class PolicyVersions:
 
     def newest(self, state: Policy) -> PolicyVersion:
         """The version of a state."""
-        last, parts = self._newest, (state.catalog, state.bans, state.marks)
-        erasures = len(state.erased)
-        if (
-            any(map(is_not, parts, (last.catalog, last.bans, last.marks)))
-            or erasures != last.erasures
-        ):
-            self._newest = PolicyVersion(1 + secrets.randbits(62), *parts, erasures=erasures)
+        last, parts = self._newest, (state.catalog, state.bans, state.marks, state.erased)
+        if any(map(is_not, parts, (last.catalog, last.bans, last.marks, last.erased))):
+            self._newest = PolicyVersion(1 + secrets.randbits(62), *parts)
         return self._newest
 
     def changes(self, state: Policy, number: int) -> PolicyChanges:
@@ -110,7 +101,7 @@ class PolicyVersions:
             {name: dict(cells) for name, cells in boards.items()},
             {} if new is old else new.bans.changes_since(old.bans),
             new.marks.collected_since(old.marks),
-            new.erasures,
+            new.erased.hashes_since(old.erased),
         )
 
 
@@ -137,11 +128,13 @@ class PolicyFollower:
         """The boards' time."""
         return self.now_ms() if self._manual_ms is None else self._manual_ms
 
-    async def refresh(self) -> None:
-        """Fetch what shard 0 has now, unless it does not respond in time."""
+    async def refresh(self) -> bool:
+        """Fetch what shard 0 has now; returns whether it responded in time."""
         with suppress(Refused, TimeoutError):
             async with asyncio.timeout(self._shards.read_s):
                 await self._refreshes.ask(None, None)
+                return True
+        return False
 
     async def _refresh(self, _subject: None, requests: Sequence[None]) -> Sequence[None]:
         while not await self._fetch(waits=False):
@@ -173,6 +166,5 @@ def _applied(old: PolicyVersion, changes: PolicyChanges) -> PolicyVersion:
         old.catalog.with_changes(changes.boards),
         old.bans.with_changes(changes.bans) if changes.bans else old.bans,
         old.marks.with_collected(changes.collected),
-        old.erased if changes.erasures == old.erasures else Erasures(),
-        changes.erasures,
+        old.erased.with_hashes(changes.erased) if changes.erased else old.erased,
     )

@@ -49,8 +49,9 @@ class Region(RankRegion):
         """The boards' time in ms since 1970: for entries without `at`, and for ends of windows."""
         return self.now_ms() if self.clock is None else self.clock.now_ms()
 
-    async def refresh_policy(self) -> None:
+    async def refresh_policy(self) -> bool:
         """Return at once, because shard 0 acknowledges a definition once the shards have it."""
+        return True
 
     def position(self, state: State) -> str:
         """The position of a state of this agent: a read `after` it includes all of the state."""

@@ -12,7 +12,7 @@ from collections.abc import Awaitable
 from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow
-from agent.errors import Unavailable
+from agent.errors import NotFound, Unavailable
 from agent.region.consistency import Position, parse_position
 from agent.region.rank_region import RankRegion
 from agent.region.region import Region
@@ -60,8 +60,14 @@ async def shown_after(
         waits.append(
             SHARD_AFTER.ask_local(region, shards.own, Awaited(here, board, window, left_s))
         )
-    await asyncio.gather(*waits)
-    return region.window(board, window)
+    try:
+        await asyncio.gather(*waits)
+        return region.window(board, window)
+    except NotFound:
+        if await region.refresh_policy():
+            raise
+        why = "shard 0 did not respond, so this reader may lack the board's newest definition"
+        raise Unavailable("busy", why, hint="retry shortly") from None
 
 
 async def _shown_elsewhere(region: RankRegion, shard: int, awaited: Awaited) -> None:

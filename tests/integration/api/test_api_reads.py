@@ -370,3 +370,8 @@ async def test_a_page_from_before_a_ban_is_not_kept(api: Api) -> None:
         overload.add(0.3)  # under load a page is shown for longer
     assert pages.find(key, state, 10_999, request, None) is not None
     assert pages.find(key, state, 11_000, request, None) is None
+
+    assert [pages.is_new(state, "cup", ms) for ms in (1_000, 1_999, 2_000)] == [True, True, False]
+    pages.answer(key, state, 1_000, page, {"eu": 995}, request, keep=True, is_brief=True)
+    assert pages.find(key, state, 1_099, request, None) is not None
+    assert pages.find(key, state, 1_100, request, None) is None

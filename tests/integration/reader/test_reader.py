@@ -175,6 +175,21 @@ async def test_ban_and_its_lift_reach_the_reader(region):
     assert "banned" in (await region.ask("GET", f"{BOARD}/entries/banned"))[1]["hint"]
 
 
+async def test_erased_member_disappears(region):
+    await region.ok("PUT", "/v1/boards/erasing", {"rule": "sum"})
+    await region.ok("PUT", "/v1/profiles/erased", {"name": "Secret"})
+    entries = "/v1/boards/erasing/entries"
+    written = await region.ok("POST", entries, {"member": "erased", "add": 1})
+    page = f"{entries}?profiles=true"
+    assert "Secret" in str(await region.ok("GET", f"{page}&after={written['position']}"))
+
+    async def rows():
+        return (await region.ok("GET", page))["entries"]
+
+    await region.ok("DELETE", "/v1/members/erased")
+    await eventually(rows, equals=[])
+
+
 async def test_live_stream_follows_writes(region):
     await region.ok("PUT", "/v1/boards/live", {"rule": "sum"})
     entries = "/v1/boards/live/entries"
@@ -195,7 +210,7 @@ async def test_live_stream_follows_writes(region):
 
 async def test_headers_bodies_and_streams_are_forwarded(region, tmp_path):
     session, url = region.session, region.reader.url
-    body = gzip.compress(json.dumps({"add": 5, "at": at(days=1)}).encode())
+    body = gzip.compress(json.dumps({"by": 5, "at": at(days=1)}).encode())
     headers = {
         "Content-Type": "application/json",
         "Content-Encoding": "gzip",

@@ -1,17 +1,21 @@
 """A reader with TLS, tokens and Redis replicas, and the settings that it rejects."""
 
 import socket
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import aiohttp
 import pytest
 
 from cluster.local_ring import rank_servers
+from cluster.local_ring.agent import free_port
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS
+from tests.integration.docs.test_docs_recipes import Terminal, scripts
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.tls_rig import strict_context
+from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
 ENTRIES = "/v1/boards/cup/entries"
@@ -67,6 +71,40 @@ async def test_reader_with_tls_tokens_and_replicas(tmp_path):
             await primary.ask("CLIENT", "KILL", "TYPE", "replica")
             assert (await ask("game", "POST", ENTRIES, entry | {"score": 2}))[0] == 200
             await eventually(partial(scores, "reader"), equals=[(2, 7)], poll_s=0.1)
+
+
+async def test_commands_of_the_manual(tmp_path):
+    """The reader of one page serves the public board of the other."""
+    port = free_port()
+    (start,) = (fence.body for fence in fences(page("docs/operations/readers.md")))
+    (publish,) = scripts("docs/operations/security.md", "Public boards")
+    async with AsyncExitStack() as stack:
+        redis = await rank_servers.start_server(stack, tmp_path / "redis", "--save", "")
+        ring = LocalRing(["eu"], settings={"ring": {"shards": 1}}, redis_urls={"eu": redis.url})
+        await stack.enter_async_context(ring)
+        session = await stack.enter_async_context(aiohttp.ClientSession())
+        url = f"http://127.0.0.1:{port}"
+        terminal = Terminal(tmp_path, url)
+        start = start.replace("eu.toml", str(ring["eu"].config)).replace(" 8", " 2")
+        process = await terminal.start("exec " + start.replace("0.0.0.0:7501", f"127.0.0.1:{port}"))
+        try:
+
+            async def status(path, **headers):
+                with suppress(aiohttp.ClientConnectionError):
+                    async with session.get(url + path, headers=headers) as response:
+                        return response.status
+
+            await eventually(partial(status, "/readyz"), equals=200, poll_s=0.1)
+            await Cli(ring["eu"]).says("board", "define", "points", "--rule", "sum")
+            foreign = partial(status, "/v1/boards/points/entries", Origin="https://fans.example")
+            assert await foreign() in (403, 503)
+            await terminal.run(publish.replace("7401", str(port)))
+            await eventually(foreign, equals=200, poll_s=0.1)
+            await Cli(ring["eu"]).says("board", "update", "points", "--unset", "public")
+            await eventually(foreign, equals=403, poll_s=0.1)
+        finally:
+            process.terminate()
+            assert await process.wait() == 0
 
 
 @pytest.mark.parametrize(
