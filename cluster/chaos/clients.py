@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from agent.send_once import send_once
 from cluster.chaos.boards import BESTS, BOARDS, COLUMNS, COUNTERS, DECIMALS, LATEST, POINT, SUMS
 from cluster.chaos.ledger import Key, Ledger, Outcome
 from cluster.local_ring.ring import RingError
@@ -43,18 +44,6 @@ def entry_outcome(outcome: Outcome, document: Any, index: int) -> Outcome:
     return outcome
 
 
-async def _no_retry(
-    sent: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
-) -> aiohttp.ClientResponse:
-    """Stop aiohttp from repeating a PUT or DELETE, which would hide an indefinite attempt."""
-    try:
-        return await send(sent)
-    except aiohttp.ClientConnectorError:
-        raise
-    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise aiohttp.ClientConnectionError(str(error)) from error
-
-
 async def request(
     session: aiohttp.ClientSession, method: str, url: str, body: Any = None
 ) -> tuple[Outcome, Any]:
@@ -64,7 +53,7 @@ async def request(
         RingError: the request is malformed, so its workload would test nothing.
     """
     try:
-        async with session.request(method, url, json=body, middlewares=(_no_retry,)) as response:
+        async with session.request(method, url, json=body, middlewares=(send_once,)) as response:
             document = await response.json(content_type=None)
     except aiohttp.ClientConnectorError:
         return Outcome.REFUSED, None  # nothing was sent

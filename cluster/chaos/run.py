@@ -35,6 +35,7 @@ from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
 from cluster.expected_windows import DAY_MS, EVER, windows_at
 from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing, RingError
 
 CONVERGE_S = 90.0
@@ -44,6 +45,7 @@ MAJORITY_REGIONS_MIN = 3
 SHARDS = 2
 UNREADABLE = (aiohttp.ClientError, RedisError, TimeoutError, LookupError, ValueError)
 CLIENTS = 2  # of each region
+READER_CLIENT = 1  # the number of the client that writes through a reader
 PAGE = 1_000
 POLL_S = 0.1
 ANSWER_S = 10.0
@@ -205,6 +207,11 @@ async def _run(
         ring, servers = await _started(layout, folder, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
         await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
+        readers = {
+            region_of(name): await parts.enter_async_context(LocalReader(ring[name]))
+            for name in layout.one_agent_per_region
+            if options.clients > READER_CLIENT
+        }
         injector = Injector(ring, layout, servers, report.ledger, folder / "copies")
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
@@ -215,7 +222,7 @@ async def _run(
         contests = Contests(report.ledger, urls, options.seed)
         report.contests = contests.all
         async with contests.watching():
-            await _strike(ring, injector, contests, report, say)
+            await _strike(ring, readers, injector, contests, report, say)
             watched.phase = "healing"
             say("all faults have ended; waiting for the regions to converge")
             report.struck, report.idle = injector.struck, injector.idle
@@ -226,15 +233,17 @@ async def _run(
                 await _certify_by_deadline(ring, contests, report, say)
         await _judge_finals(contests, report)
         if report.converged_s is not None:
-            readers = [ring[name] for name in layout.one_agent_per_region]
-            report.problems += await report.renames.judge(report.ledger, readers)
-            report.problems += await report.moves.judge(report.ledger, readers)
+            sources = [ring[name] for name in layout.one_agent_per_region]
+            report.problems += await report.renames.judge(report.ledger, sources)
+            report.problems += await report.moves.judge(report.ledger, sources)
+            report.problems += await _judge_readers(ring, readers, report)
         await injector.check_claims("at the end")
         report.problems[:0] = injector.problems
+    logs = [each.log for each in ring.agents.values()] + [each.log for each in readers.values()]
     report.problems += [
-        f"the log of {name} shows a traceback: {agent.log}"
-        for name, agent in ring.agents.items()
-        if "Traceback (most recent call last)" in agent.log.read_text(errors="replace")
+        f"a log shows a traceback: {log}"
+        for log in logs
+        if "Traceback (most recent call last)" in log.read_text(errors="replace")
     ]
     report.seconds = time.monotonic() - began_s
 
@@ -266,6 +275,7 @@ async def _started(
 
 async def _strike(
     ring: LocalRing,
+    readers: Mapping[str, LocalReader],
     injector: Injector,
     contests: Contests,
     report: Report,
@@ -291,7 +301,8 @@ async def _strike(
     async with asyncio.TaskGroup() as group:
         for number in range(options.clients):
             for region, url in urls(number).items():
-                client = Client(report.ledger, region, url, number, options.seed)
+                target = readers[region].url if number == READER_CLIENT else url
+                client = Client(report.ledger, region, target, number, options.seed)
                 group.create_task(client.run(until))
         for number in range(layout.machines):
             for region, url in urls(number).items():
@@ -330,7 +341,7 @@ async def _judge(ring: LocalRing, report: Report) -> None:
     """Wait until all regions are equal, over HTTP and in Redis, and check the totals."""
     ended_s = time.monotonic()
     agents = list(ring.agents.values())
-    readers = [ring[name] for name in report.options.layout.one_agent_per_region]
+    sources = [ring[name] for name in report.options.layout.one_agent_per_region]
     judged = agents[0]
     values: dict[tuple[str, str], int] = {}
     why = ""
@@ -339,9 +350,9 @@ async def _judge(ring: LocalRing, report: Report) -> None:
             try:
                 why = await _unsettled(session, agents)
                 if not why:
-                    values = await _scores(session, agents[0], report.at_ms)
+                    values = await _scores(session, agents[0].first_url, report.at_ms)
                     report.verdict = await check_everything(
-                        readers, _expectation(values, report.at_ms)
+                        sources, _expectation(values, report.at_ms)
                     )
                     if report.verdict.equal:
                         report.converged_s = time.monotonic() - ended_s
@@ -367,6 +378,28 @@ async def _judge(ring: LocalRing, report: Report) -> None:
     report.judgement = await asyncio.to_thread(
         judge, report.ledger, values, cells, incs, report.histories
     )
+
+
+async def _judge_readers(
+    ring: LocalRing, readers: Mapping[str, LocalReader], report: Report
+) -> list[str]:
+    """Wait until each reader, which ran through all faults, shows the scores of its region."""
+    problems = []
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ANSWER_S)) as session:
+        for region, reader in readers.items():
+            urls = reader.url, ring[report.options.layout.agents_in(region)[0]].first_url
+            deadline_s, why = time.monotonic() + CERTIFY_S, "its scores differ from an agent's"
+            while time.monotonic() < deadline_s:
+                try:
+                    shown, expected = [await _scores(session, url, report.at_ms) for url in urls]
+                    if shown == expected:
+                        break
+                except UNREADABLE as error:
+                    why = f"{type(error).__name__}: {error}"
+                await asyncio.sleep(POLL_S)
+            else:
+                problems.append(f"the reader of {region} is wrong: {why}")
+    return problems
 
 
 async def _certify_by_deadline(
@@ -428,9 +461,9 @@ async def _unsettled(session: aiohttp.ClientSession, agents: list[LocalAgent]) -
 
 
 async def _scores(
-    session: aiohttp.ClientSession, agent: LocalAgent, at_ms: int
+    session: aiohttp.ClientSession, server: str, at_ms: int
 ) -> dict[tuple[str, str], int]:
-    """All scores that one agent shows in the windows of `at_ms`, by board and member.
+    """All scores that the server at a URL shows in the windows of `at_ms`, by board and member.
 
     Raises:
         LookupError: a board is not served.
@@ -438,12 +471,12 @@ async def _scores(
     scores: dict[tuple[str, str], int] = {}
     for board, spec in BOARDS.items():
         (window,) = windows_at(spec.windows, at_ms)
-        first = f"{agent.first_url}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
+        first = f"{server}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
         url: str | None = first
         while url is not None:
             page = await _get(session, url)
             if page is None:
-                raise LookupError(f"{agent.name} does not serve {board}")
+                raise LookupError(f"{server} does not serve {board}")
             scores |= {(board, row["member"]): spec.stored(row["score"]) for row in page["entries"]}
             url = page["next"] and f"{first}&cursor={page['next']}"
     return scores
@@ -455,7 +488,7 @@ async def _what_is_shown(
     """The first agent that serves all boards, with its scores; no scores where none does."""
     for agent in agents:
         with suppress(*UNREADABLE):
-            return agent, await _scores(session, agent, at_ms)
+            return agent, await _scores(session, agent.first_url, at_ms)
     return agents[0], {}
 
 
