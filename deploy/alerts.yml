@@ -32,6 +32,16 @@ groups:
             rate(tallyring_request_duration_seconds_bucket{method="POST", route=~"/v1/(boards/{board}/)?entries"}[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
+      - alert: TallyringSlowReads
+        expr: |
+          histogram_quantile(0.99, sum by (instance, le) (
+            rate(tallyring_request_duration_seconds_bucket{method="GET", route=~"/v1/boards/{board}/entries(/{member})?"}[5m]))) > 0.1
+        for: 10m
+        labels: {severity: warning}
+      - alert: TallyringReaderDetached
+        expr: max without (process) (tallyring_reader_definitions_age_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
       - alert: TallyringQueueLong
         expr: tallyring_queue_waiting > 50000
         for: 1m

@@ -15,6 +15,10 @@ tests:
       - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="0.5", method="POST", route="/v1/boards/{board}/entries"}', values: 0+90x90}
       - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="1.0", method="POST", route="/v1/boards/{board}/entries"}', values: 0+100x90}
       - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="+Inf", method="POST", route="/v1/boards/{board}/entries"}', values: 0+100x90}
+      - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="0.1", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+90x90}
+      - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="0.25", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
+      - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="+Inf", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
+      - {series: 'tallyring_reader_definitions_age_seconds{instance="eu", process="0"}', values: 0+60x90}
       - {series: 'tallyring_queue_waiting{instance="eu"}', values: 60000x90}
       - {series: 'tallyring_projection_behind_seconds{instance="eu"}', values: 6x90}
       - {series: 'tallyring_projection_phase{instance="eu", phase="following"}', values: 0x90}
@@ -39,6 +43,8 @@ tests:
       - {alertname: TallyringAlarm, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning, alarm: redis_full}}]}
       - {alertname: TallyringErrors, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringSlowWrites, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
+      - {alertname: TallyringSlowReads, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
+      - {alertname: TallyringReaderDetached, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringQueueLong, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRanksOld, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRanksNotServed, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
@@ -64,6 +70,9 @@ tests:
       - {series: 'tallyring_requests_total{instance="us", status="5xx"}', values: 0x90}
       - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="0.5", method="POST", route="/v1/boards/{board}/entries"}', values: 0+100x90}
       - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="+Inf", method="POST", route="/v1/boards/{board}/entries"}', values: 0+100x90}
+      - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="0.1", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
+      - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="+Inf", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
+      - {series: 'tallyring_reader_definitions_age_seconds{instance="us", process="0"}', values: 1x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="following"}', values: 0x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="waiting"}', values: 1x90}
       - {series: 'tallyring_peer_state{instance="us", peer="eu", state="down"}', values: 0x90}
@@ -80,6 +89,8 @@ tests:
       - {alertname: TallyringAlarm, eval_time: 80m}
       - {alertname: TallyringErrors, eval_time: 80m}
       - {alertname: TallyringSlowWrites, eval_time: 80m}
+      - {alertname: TallyringSlowReads, eval_time: 80m}
+      - {alertname: TallyringReaderDetached, eval_time: 80m}
       - {alertname: TallyringQueueLong, eval_time: 80m}
       - {alertname: TallyringRanksOld, eval_time: 80m}
       - {alertname: TallyringRanksNotServed, eval_time: 80m}

@@ -18,6 +18,7 @@ from agent.api.metrics import METRICS
 from agent.api.routes import ROUTES
 from agent.config import Config, parse
 from agent.gossip.incidents import AlarmName
+from agent.reader.site import READER_METRICS
 from cluster.cli import main
 from tests.unit.documents import ROOT, fences, page, rows, sections, ticked
 
@@ -78,7 +79,7 @@ def test_the_pods_have_configurations_of_their_own() -> None:
 def real_metrics() -> set[str]:
     """The names of all samples, as Prometheus stores them."""
     names = {"tallyring_request_duration_seconds_bucket"}
-    for metric in METRICS:
+    for metric in (*METRICS, *READER_METRICS):
         is_counter = metric.kind.__name__.startswith("Counter")
         names.add(f"tallyring_{metric.name}{'_total' if is_counter else ''}")
     return names
