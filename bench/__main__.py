@@ -30,6 +30,7 @@ from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
 from bench.profiles import profiles
+from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
 from bench.scale import DAILY, FULL, QUICK, Scale
@@ -50,6 +51,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "catch-up": catch_up,
     "outage": outage,
     "reads": reads,
+    "readers": readers,
     "groups": groupings,
     "profiles": profiles,
     "finals": finals,
@@ -79,7 +81,7 @@ def main() -> int:
         "--daily", action="store_true", help="match, expiry and peer in about two minutes"
     )
     parser.add_argument(
-        "--players", type=int, help="default 1,000,000; 200,000 in game, background and finals"
+        "--players", type=int, help="default 1,000,000; 200,000 in groups with a mix"
     )
     parser.add_argument("--rows", type=int, help="finals: of the larger list; default 10,000,000")
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")

@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match peer footprint | python -m bench.unit_costs
+python -m bench --json game match peer footprint readers | python -m bench.unit_costs
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import json
 import sys
 
 from bench.game import READ_COST, RESULT_COST
+from bench.readers import READER_COST
 from cluster.sizing import COSTS_FILE
 
 FIGURES = {
@@ -33,6 +34,7 @@ FIGURES = {
     "read_shard_us": "agent CPU per rank read and additional shard",
     "redis_read_us": "Redis CPU per rank read",
     "redis_read_shard_us": "Redis CPU per rank read and additional shard",
+    "reader_us": READER_COST,
 }
 
 

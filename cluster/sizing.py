@@ -31,6 +31,7 @@ class UnitCosts:
     """Measured costs. bench/unit_costs.py names the figure behind each field.
 
     result_us, read_us: under a game's mix of small requests. A read includes one top-100 page.
+    reader_us: what such a read with `details=false` costs a reader, on 16 shards.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 
@@ -55,6 +56,7 @@ class UnitCosts:
     read_shard_us: float
     redis_read_us: float
     redis_read_shard_us: float
+    reader_us: float
 
 
 def measured_costs() -> UnitCosts:
@@ -81,6 +83,8 @@ class Workload:
     facts_max: int = 50_000_000
     profiles: int = 0
     profile_bytes: int = 100
+    readers: bool = False
+    redundant: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +96,8 @@ class Size:
     disk_bytes: scores, live keys, profiles and `finals_bytes`, which includes their indexes.
     shard_0_disk_bytes: of the machine that runs shard 0, which stores all final standings.
     other_disk_bytes: of each other machine; 0 if no other runs a shard.
-    direct_reads: game servers must read ranks from Redis, since the agents cannot serve them all.
+    machines: all of them, including `reader_machines`. Memory and disk are those of one copy.
+    direct_reads: always false; kept for programs that read the JSON.
     busy: utilization at the peak, by resource.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
         deletion of keys, with `outage_disk_bytes` of spare disk.
@@ -117,6 +122,8 @@ class Size:
     outage_disk_bytes: int
     outage_disk_bytes_per_day: int
     direct_reads: bool
+    reader_processes: int
+    reader_machines: int
     busy: dict[str, float]
 
     @property
@@ -141,8 +148,8 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     # A grouping adds a cell per score, which costs at most as much as the score.
     work_per_s = results_per_s * max(1.0, load.boards / 3) * (1 + load.groupings)
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
-    for direct_reads, shards in product((False, True), SHARD_COUNTS):
-        read_us = 0.0 if direct_reads else costs.read_us + (shards - 1) * costs.read_shard_us
+    for has_readers, shards in product((load.readers, True), SHARD_COUNTS):
+        read_us = 0.0 if has_readers else costs.read_us + (shards - 1) * costs.read_shard_us
         shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
         flush_cores = work_per_s * costs.flush_us / 1e6
         if max(shard_cores, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
@@ -176,13 +183,19 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     )
     live_bytes = scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk
     machine_bytes = live_bytes * math.ceil(shards / machines) / shards
+    reader_cores = reads_per_s * costs.reader_us / 1e6 if has_readers else 0.0
+    reader_processes = math.ceil(reader_cores / BUSY_MAX)
+    reader_machines = math.ceil(reader_processes / CORES) + (
+        load.redundant and reader_processes > 0
+    )
+    copies = 2 if load.redundant else 1
     spare_keys = shards * load.facts_max - live_keys
     return Size(
         results_a_s=results_per_s,
         reads_per_s=reads_per_s,
         shards=shards,
-        redis_servers=redis_servers,
-        machines=machines,
+        redis_servers=copies * redis_servers,
+        machines=copies * machines + reader_machines,
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
         disk_bytes=round(live_bytes + finals_bytes),
@@ -196,13 +209,16 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         outage_disk_bytes_per_day=round(
             load.players * load.matches * costs.key_bytes + scores_per_day * score_bytes
         ),
-        direct_reads=direct_reads,
+        direct_reads=False,
+        reader_processes=reader_processes,
+        reader_machines=reader_machines,
         busy={
             "the processes of the shards": shard_cores / shards,
             "flush processes": flush_cores / shards,
             "all processors": cores / CORES / machines,
             "the disks": written / DISK_BYTES_PER_S / machines,
             "Redis": redis_cores / redis_servers,
+            **({"readers": reader_cores / reader_processes} if reader_processes else {}),
         },
     )
 

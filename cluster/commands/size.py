@@ -76,6 +76,10 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     type=click.IntRange(1, 10_000),
     help="Redis memory per sorted set member, if it differs from the benchmark's.",
 )
+@click.option(
+    "--readers", is_flag=True, help="Plan readers even if the agents could serve the reads."
+)
+@click.option("--redundant", is_flag=True, help="Add machines, so that any one of them may fail.")
 @json_option
 def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload: Any) -> None:
     """Estimate the shards, machines and memory needed per region.
@@ -100,8 +104,8 @@ def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload
     show_table(made)
     if found.shards > 1:
         say("All final standings are stored on the machines that run shard 0.")
-    if found.direct_reads:
-        say("This size requires direct reads from Redis: the agents cannot serve so many reads.")
+    if found.reader_processes:
+        say("Rank reads must send details=false, so that readers do not call the shards.")
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
         say(f"{name} {_waits(wait_ms(found, load))}.")
     what, times = found.full_first
@@ -119,11 +123,16 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("disk of the machine with shard 0", gigabytes(found.shard_0_disk_bytes)),
         ("disk of each other machine", gigabytes(found.other_disk_bytes)),
     ]
+    readers = [
+        ("of which run readers", str(found.reader_machines)),
+        ("reader processes", str(found.reader_processes)),
+    ]
     return [
         ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
         ("peak rank reads per second, this region", f"{found.reads_per_s:,.0f}"),
         ("shards", str(found.shards)),
         ("machines with 8 cores and 64 GB", str(found.machines)),
+        *(readers if found.reader_processes else ()),
         ("Redis", plural(found.redis_servers, "server")),
         ("Redis memory", gigabytes(found.redis_bytes)),
         ("agent memory", gigabytes(found.agents_bytes)),

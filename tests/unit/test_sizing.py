@@ -57,7 +57,7 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     one = size_of(Workload(1_000_000), measured_costs())
     assert (one.machines, one.shard_0_disk_bytes, one.other_disk_bytes) == (1, one.disk_bytes, 0)
     three = size_of(Workload(25_000_000), measured_costs())
-    assert (three.shards, three.machines) == (16, 3)
+    assert (three.shards, three.machines - three.reader_machines) == (16, 3)
     six_shards = (three.disk_bytes - three.finals_bytes) * 6 / 16
     assert three.other_disk_bytes == pytest.approx(six_shards)
     assert three.shard_0_disk_bytes == pytest.approx(six_shards + three.finals_bytes)
@@ -97,12 +97,29 @@ def test_redis_memory_per_member_can_be_overridden():
     assert "87.0 GB" in CliRunner().invoke(size, ["--players=25M", "--rank-bytes=120"]).output
 
 
-def test_reads_that_exceed_the_agents_are_sized_as_direct_reads():
+def test_reads_that_exceed_the_agents_go_to_readers():
     load = Workload(8_640_000, matches=1, regions=1, reads=1_000)  # 1,000,000 reads/s at the peak
-    found, without = size_of(load, COSTS), size_of(replace(load, reads=0), COSTS)
-    assert (found.direct_reads, without.direct_reads) == (True, False)
-    assert (found.shards, found.redis_servers > without.redis_servers) == (without.shards, True)
-    assert "requires direct reads" in CliRunner().invoke(size, ["--players=25M"]).output
+    found = size_of(load, replace(COSTS, reader_us=57))
+    assert (found.direct_reads, found.reader_processes, found.reader_machines) == (False, 95, 12)
+    assert found.busy["the processes of the shards"] == pytest.approx(0.3)
+
+
+def test_the_design_load_needs_no_direct_reads():
+    output = CliRunner().invoke(size, ["--players=25M"]).output
+    assert "reader processes" in output
+    assert "details=false" in output
+    assert "direct reads" not in output
+
+
+def test_readers_and_redundancy_can_be_requested():
+    def planned(*flags):
+        found = json.loads(CliRunner().invoke(size, ["--players=100k", "--json", *flags]).output)
+        return found["machines"], found["redis_servers"], found["reader_machines"]
+
+    assert planned() == (1, 1, 0)
+    assert planned("--readers") == (2, 1, 1)
+    assert planned("--redundant") == (2, 2, 0)
+    assert planned("--readers", "--redundant") == (4, 2, 2)
 
 
 def test_the_key_limit_adds_shards():

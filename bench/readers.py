@@ -1,0 +1,129 @@
+"""Measures the CPU time that a rank read costs a reader, and what it still costs the agents.
+
+Two cores cannot show how readers scale, so this counts CPU time per process. What an idle process
+uses in the same time is subtracted. Redis is not counted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from bench import requests, workload
+from bench.figures import Aim, Figure
+from bench.load import Clients, Load
+from bench.mix import RANK, TOP, serial_requests
+from bench.postgres import start_postgres
+from bench.scale import Scale
+from bench.usage import resident_bytes_of, usage_of
+from cluster.local_ring.reader import LocalReader
+
+AGENT, ROUNDS, NAMES = "bench", 3, 20_000
+SATURATING, BUSY = 64, 8  # connections
+AGENT_SHARES = {"?details=false": Aim(0.05, at_least=False), "": Aim(0.3, at_least=False)}
+SIZING_SHARDS = 16
+READER_COST = "reader CPU per rank read without details and top-100 page"
+
+
+@dataclass(frozen=True, slots=True)
+class _Meter:
+    """Measures the CPU time of some process trees under a load."""
+
+    clients: Clients
+    pids: Sequence[int]
+    seconds: float
+
+    def _cpu_s(self) -> list[float]:
+        return [usage.main_s + usage.children_s for usage in map(usage_of, self.pids)]
+
+    async def costs_us(self, load: Load, port: int) -> list[float]:
+        """Return each tree's CPU time per request."""
+        await self.clients.drive(load.at(port, self.seconds / 4))
+        times = [(time.monotonic(), self._cpu_s())]
+        driven = await self.clients.drive(load.at(port, self.seconds))
+        times.append((time.monotonic(), self._cpu_s()))
+        await asyncio.sleep(self.seconds / 2)
+        times.append((time.monotonic(), self._cpu_s()))
+        (began_s, before), (ended_s, loaded), (rested_s, idle) = times
+        idle_share = (ended_s - began_s) / (rested_s - ended_s)
+        return [
+            max(0.0, b - a - (c - b) * idle_share) * 1e6 / driven.requests
+            for a, b, c in zip(before, loaded, idle, strict=True)
+        ]
+
+
+def _ranks(players: int, query: str) -> list[bytes]:
+    random, path = Random(1), f"/v1/boards/{workload.BOARD}/entries"
+    names = (requests.member(random.randrange(players)) for _ in range(NAMES))
+    return [requests.http("GET", f"{path}/{name}{query}") for name in names]
+
+
+async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure a reader in front of one shard, and in front of as many as a large region has."""
+    for shards in (1, SIZING_SHARDS):
+        async with AsyncExitStack() as stack:
+            place, players = folder / str(shards), scale.mix_population
+            settings = {"ring": {"shards": shards}}
+            ring = await workload.start_ring(stack, place, (AGENT,), settings=settings)
+            await workload.populate(ring, players, 0, time.time_ns() // 1_000_000)
+            agent = ring[AGENT]
+            reader = await stack.enter_async_context(LocalReader(agent))
+            assert reader.process is not None
+            pids = workload.pid_of(agent), reader.process.pid
+            meter = _Meter(stack.enter_context(Clients()), pids, scale.seconds)
+            for query in AGENT_SHARES:
+                yield await _agent_share(meter, (agent.port, reader.port), players, query, shards)
+            if shards == 1:
+                yield await _beside_service(stack, meter, reader.port, players, folder / "pg")
+                memory_mib = resident_bytes_of(pids[1]) / workload.MIB
+                yield Figure(f"memory of a reader, {players:,} players", "MiB", (memory_mib,))
+            else:
+                yield await _unit_cost(meter, reader.port, players)
+
+
+async def _agent_share(
+    meter: _Meter, ports: tuple[int, int], players: int, query: str, shards: int
+) -> Figure:
+    load = Load(_ranks, (players, query), SATURATING)
+    rounds = [[await meter.costs_us(load, port) for port in ports] for _ in range(ROUNDS)]
+    return Figure(
+        f"agents' CPU per rank read{query} through a reader, {shards} shards",
+        "µs",
+        tuple(through[0] for _, through in rounds),
+        AGENT_SHARES[query],
+        {
+            "serving it": tuple(direct[0] for direct, _ in rounds),
+            "the reader": tuple(through[1] for _, through in rounds),
+        },
+        "serving it",
+    )
+
+
+async def _beside_service(
+    stack: AsyncExitStack, meter: _Meter, port: int, players: int, folder: Path
+) -> Figure:
+    name, load = f"reader CPU per {RANK}", Load(serial_requests, (RANK, players), BUSY, again=False)
+    baseline, own, theirs = await start_postgres(stack, folder, players, 1), [], []
+    for _ in range(ROUNDS):
+        own.append((await meter.costs_us(load, port))[1])
+        if baseline is not None:
+            service = _Meter(meter.clients, baseline.pids, meter.seconds)
+            theirs.append(sum(await service.costs_us(load, baseline.service_port)))
+    if not theirs:
+        return Figure(name, "µs", tuple(own))
+    other, aim = "postgresql service", Aim(1.2, at_least=False)
+    return Figure(name, "µs", tuple(own), aim, {other: tuple(theirs)}, other)
+
+
+async def _unit_cost(meter: _Meter, port: int, players: int) -> Figure:
+    loads = (
+        Load(_ranks, (players, "?neighbors=2&details=false"), BUSY),
+        Load(serial_requests, (TOP, players), BUSY, again=False),
+    )
+    rounds = [[(await meter.costs_us(load, port))[1] for load in loads] for _ in range(ROUNDS)]
+    return Figure(READER_COST, "µs", tuple(map(sum, rounds)))
