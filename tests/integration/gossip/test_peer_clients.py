@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 
 import pytest
@@ -54,7 +55,9 @@ async def test_a_server_that_is_no_agent_is_refused_alike(answer: bytes, reason:
     ended = asyncio.Semaphore(0)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readuntil(b"\r\n\r\n")
+        # Closing before the body has arrived would reset the connection and discard the response.
+        head = await reader.readuntil(b"\r\n\r\n")
+        await reader.readexactly(int(re.search(rb"Content-Length: (\d+)", head)[1]))
         writer.write(answer)
         if not answer:
             await reader.read()  # until the client gives up
