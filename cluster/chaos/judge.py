@@ -61,7 +61,7 @@ def judge(
         histories: the members that were corrected, imported, discounted or retracted.
     """
     made = Judgement()
-    lost_of = _lost_amounts(ledger.losses, cells, incs, made)
+    lost_of = _lost_amounts(ledger, cells, incs, made)
     for key in ledger.keys.values():
         made.keys += 1
         made.acknowledged += key.ok_writes
@@ -91,7 +91,7 @@ def reachable(base: int, doubtful: list[int]) -> set[int]:
 
 
 def _lost_amounts(
-    losses: list[Loss], cells: Mapping[Cell, int], incs: Collection[str], made: Judgement
+    ledger: Ledger, cells: Mapping[Cell, int], incs: Collection[str], made: Judgement
 ) -> dict[tuple[str, str], int]:
     """By key, the amounts that only replaced or emptied disks had.
 
@@ -102,7 +102,7 @@ def _lost_amounts(
     """
     amounts: dict[tuple[str, str], int] = {}
     ended: dict[Cell, tuple[int, int]] = {}
-    for loss in losses:
+    for loss in ledger.losses:
         for cell, (had, left) in loss.cells.items():
             if cell[2][0] not in COUNTER_KINDS:
                 continue
@@ -113,7 +113,8 @@ def _lost_amounts(
             ended[cell] = max(most, had), min(least, left or 0)
     for cell, (most, least) in ended.items():
         now = cells.get(cell, 0)
-        if not least <= now <= most:
+        # A loss closes all keys. Other workloads go on, perhaps before the incarnation ends.
+        if now < least or (now > most and cell[:2] in ledger.keys):
             made.other += 1
             made.note(
                 f"{cell[0]} {cell[1]}: the slot {cell[2].hex()} of an ended incarnation is {now};"

@@ -139,6 +139,17 @@ def test_the_slot_of_an_incarnation_that_goes_on_is_not_taken_as_what_is_left() 
     assert counts(judged(ledger, key, 8, {slot: 8})) == LOST
 
 
+@pytest.mark.parametrize(
+    ("is_key", "now", "wrong"), [(False, 8, 0), (False, 0, 1), (True, 8, 1), (True, 2, 0)]
+)
+def test_only_a_workload_without_keys_writes_to_a_slot_after_a_loss(is_key, now, wrong):
+    ledger, key = written((3, OK))
+    cell = (*key.name, UP) if is_key else ("chaos-groups", "mover-1", UP)
+    ledger.disk_changed(Loss("eu", 9.0, {cell: (3, 1)}))
+    found = judge(ledger, {key.name: min(now, 3) if is_key else 3}, {cell: now}, ())
+    assert found.other == wrong
+
+
 def test_only_what_no_other_disk_has_is_lost() -> None:
     a, b, c = ((COUNTERS, name, UP) for name in "abc")
     gone = {a: 5, b: 5, c: 5}
