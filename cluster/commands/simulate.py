@@ -103,12 +103,12 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
 
     log_warnings_only()
     click.get_current_context().call_on_close(structlog.reset_defaults)
-    if soak is not None:
-        _soak(soak, seed or 0, as_json=as_json)
-    if seed is None:
-        raise click.UsageError("--seed or --soak is required")
     if how["omit"] and how["store"] == "sqlite":
         raise click.UsageError("--omit requires --store memory")
+    if soak is not None:
+        _soak(soak, seed or 0, how, as_json=as_json)
+    if seed is None:
+        raise click.UsageError("--seed or --soak is required")
     reports = [run_simulation(number, **how) for number in range(seed, seed + runs)]
     failed = [report for report in reports if not report.ok]
     faults: Counter[str] = Counter()
@@ -132,7 +132,7 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
     raise SystemExit(1 if failed else 0)
 
 
-def _soak(minutes: float, first: int, *, as_json: bool) -> None:
+def _soak(minutes: float, first: int, options: dict[str, Any], *, as_json: bool) -> None:
     """Run seeds until the time is up, and exit."""
     from cluster.simulator.soak import soak as run_soak
 
@@ -147,7 +147,7 @@ def _soak(minutes: float, first: int, *, as_json: bool) -> None:
             f" {len(total.failed)} failed"
         )
 
-    total = run_soak(minutes, first, tell, None)
+    total = run_soak(minutes, first, tell, None, **options)
     if as_json:
         document = _document(total.runs, total.faults, total.failed)
         document |= {"writes": total.writes, "exchanges": total.exchanges}

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field
+from typing import Any
 
 from cluster.processes import end_with_parent, log_warnings_only, safe_imports
 from cluster.simulator.report import Report, simulate
@@ -49,13 +50,18 @@ class Soak:
 
 
 def soak(
-    minutes: float, first: int, tell: Callable[[Soak, list[Report]], None], processes: int | None
+    minutes: float,
+    first: int,
+    tell: Callable[[Soak, list[Report]], None],
+    processes: int | None,
+    **options: Any,
 ) -> Soak:
     """Run seeds from `first` on until the time is up.
 
     Args:
         tell: told now and then how far it is, with the reports that failed since.
         processes: how many work at once; by default one a core.
+        options: those of `simulate`. Some seeds use SQLite whatever `store` says.
     """
     ends = time.monotonic() + minutes * 60
     found = Soak(first)
@@ -69,7 +75,7 @@ def soak(
         waiting: set[Future[list[Report]]] = set()
         while waiting or time.monotonic() < ends:
             while len(waiting) < workers and time.monotonic() < ends:
-                waiting.add(pool.submit(_block, start))
+                waiting.add(pool.submit(_block, start, options))
                 start += SEEDS_A_TASK
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
             for report in [report for task in done for report in task.result()]:
@@ -88,8 +94,9 @@ def _begin_worker() -> None:
     log_warnings_only()
 
 
-def _block(start: int) -> list[Report]:
+def _block(start: int, options: dict[str, Any]) -> list[Report]:
+    on_sqlite = options if options.get("omit") else options | {"store": "sqlite"}
     return [
-        simulate(seed, store="memory" if seed % SQLITE_EVERY else "sqlite")
+        simulate(seed, **(options if seed % SQLITE_EVERY else on_sqlite))
         for seed in range(start, start + SEEDS_A_TASK)
     ]

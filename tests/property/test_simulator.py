@@ -266,10 +266,10 @@ def test_the_command_shows_what_fails_and_exits_with_1() -> None:
 
 def test_a_soak_runs_seeds_until_the_time_is_up() -> None:
     told = []
-    found = soak(0.02, 700, lambda so_far, failed: told.append((so_far.runs, failed)), 1)
+    found = soak(0.02, 700, lambda so_far, failed: told.append((so_far.runs, failed)), 1, steps=10)
     assert found.runs >= len(THEMES)
     assert found.first == 700
     assert found.last == 700 + found.runs - 1
-    assert found.writes > 0
+    assert 0 < found.writes < found.runs * 100  # the default number of steps makes more
     assert not found.failed
     assert told[-1] == (found.runs, [])

@@ -34,7 +34,7 @@ with Ring(["eu"]):
 from cluster.simulator import soak
 
 soak.SEEDS_A_TASK = 1
-soak._block = range  # starts the workers without simulating
+soak._block = "{}".format  # starts the workers without simulating
 soak.Soak.add = lambda *_: sys.exit()
 soak.soak(1, 1, print, processes=1)
 """,
