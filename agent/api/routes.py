@@ -607,7 +607,14 @@ _RING = (
         query=(SHARD,),
         codes=CLOSED_CODES,
     ),
-    Route("POST", "/v1/ring/dismiss", faulty.dismiss, name="dismiss_quarantined", body="selection"),
+    Route(
+        "POST",
+        "/v1/ring/dismiss",
+        faulty.dismiss,
+        name="dismiss_quarantined",
+        body="selection",
+        codes=("removed",),
+    ),
     Route(
         "POST",
         "/v1/ring/discount",

@@ -196,7 +196,7 @@ class ExchangeClient:
         self, link: PeerConnection, zones: ZoneReport | None, chunks: int, after: Chunk | None
     ) -> tuple[Request, bytes]:
         peers = self._peers
-        me, view, times = peers.me(), peers.view(link.log), peers.state.times_at(peers.now_ms())
+        me, view, times = peers.me(), peers.view(link.log), peers.times()
         number, ring = peers.next_number(), peers.config.ring.name
         dropping, alarms = peers.dropping(), peers.region_alarms()
         if asyncio.get_running_loop().time() < link.pulls_until:

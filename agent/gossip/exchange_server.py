@@ -146,7 +146,7 @@ class ExchangeServer:
             merge = Merge(name, push, vv, peers.now_ms(), request.sender)
             await commit_merge(peers.queue, merge, can_wait=can_wait)
         me, machine_ms = peers.me(), peers.clock.machine_ms()
-        times, behind = peers.state.times_at(peers.now_ms()), peers.behind()
+        times, behind = peers.times(), peers.behind()
         dropping = peers.dropping()
 
         def build(snapshot: exchange.LogSnapshot) -> tuple[exchange.Reply, bytes]:

@@ -30,6 +30,7 @@ from agent.replica.exchange import (
     Reply,
     Request,
     Sender,
+    Times,
     answered,
     beyond,
     heard_reply,
@@ -114,6 +115,11 @@ class Peers:
         """This process, as it names itself in messages."""
         state = self.queue.state
         return Sender(state.agent, state.inc, state.log, state.boot)
+
+    def times(self) -> Times:
+        """By agent, the time up to which the newest state has its writes."""
+        state = self.queue.state
+        return state.times if self.queue.is_revising else state.times_at(self.now_ms())
 
     def check_joined(self) -> None:
         """Raise `busy` while this agent lacks the ring's data."""

@@ -114,8 +114,11 @@ class OverrideFinal(Operation):
     by: str
     known: str | None = None
 
+    is_revision = True
+
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""
+        batch.check_member()
         if not 0 < self.version <= VERSIONS_MAX:
             raise Conflict(
                 "final_conflict", f"version: final standings are limited to {VERSIONS_MAX} versions"

@@ -172,6 +172,7 @@ class Dismiss(Operation):
 
     def apply(self, batch: WriteBatch) -> bool:
         """Empty the cells."""
+        batch.check_member()
         known = [key for key in self.keys if key in batch.state.aside]
         for key in known:
             batch.replace(key, dismissed(batch.now_ms))

@@ -111,6 +111,11 @@ class Operation:  # not an ABC, whose `isinstance` would slow every write
         return False
 
     @property
+    def is_revision(self) -> bool:
+        """Whether it begins a version of final standings: see `CommitQueue.is_revising`."""
+        return False
+
+    @property
     def is_entries(self) -> bool:
         """Whether it only counts local entries: see `WriteBatch.only_entries`."""
         return False

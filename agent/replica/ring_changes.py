@@ -71,6 +71,7 @@ class ChangeAgent(Operation):
             raise NotFound("unknown_agent", f"the ring has no agent {self.name!r}")
         new = membership.changed(self.name, current, self.status, self.url)
         if new is not None:
+            batch.check_member()
             batch.write(key, new)
         return new is not None
 

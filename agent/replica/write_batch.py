@@ -30,6 +30,7 @@ from agent.crdt.own_counter import (
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, RING_SPACE
 from agent.crdt.total import Total
+from agent.errors import RemovedAgent
 from agent.limits import INT64_MAX, INT64_MIN
 from agent.replica.exchange import NO_BOOT, Boot
 from agent.replica.features import KEY_HISTORY
@@ -184,6 +185,11 @@ class WriteBatch(msgspec.Struct):
     def erased(self, name: bytes) -> bool:
         """Whether a name was erased."""
         return self.state.erased.closed(name)
+
+    def check_member(self) -> None:
+        """Raise RemovedAgent if this agent has left, so that no peer would receive a change."""
+        if self.state.ring.was_removed(self.state.agent):
+            raise RemovedAgent(self.state.agent)
 
     def writer(self) -> Writer:
         """The writer of entries, for the boards' rules."""

@@ -211,7 +211,7 @@ class Collector:
         loop = asyncio.get_running_loop()
         began = loop.time()
         awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
-        heard_ms = self._heard.at(state, now_ms)
+        heard_ms = 0 if self._queue.is_revising else self._heard.at(state, now_ms)
         self._look = due = await self._readers.read(
             lambda snapshot: look(
                 snapshot,

@@ -110,6 +110,7 @@ class CommitQueue:
         self._handed_s = 0.0  # when the thread got its last batch
         self._gathering: asyncio.TimerHandle | None = None
         self._closed = False
+        self._revisions = 0  # submitted, and not yet published
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = threading.Thread(target=self._write, name="tallyring-writer", daemon=True)
         self._ended: asyncio.Future[None] | None = None
@@ -174,6 +175,7 @@ class CommitQueue:
         assert loop is not None
         answer: asyncio.Future[Receipt] = loop.create_future()
         lane.cost += cost
+        self._revisions += operation.is_revision
         lane.waiting.append(_Waiting(operation, answer, cost, lane))
         if not self._thread_is_busy:
             self._thread_is_busy = True
@@ -238,6 +240,7 @@ class CommitQueue:
         """Make a commit visible, notify the listeners, answer: in this order, on the event loop."""
         for item in batch:
             item.lane.cost -= item.cost
+            self._revisions -= item.operation.is_revision
         self._hand_over()
         self.state = commit.state
         self.cells = commit.cells
@@ -279,6 +282,15 @@ class CommitQueue:
     def clients_wait(self) -> bool:
         """Whether an operation of a client was taken and is not committed yet."""
         return bool(self._small.cost or self._large.cost)
+
+    @property
+    def is_revising(self) -> bool:
+        """Whether a revision was accepted and is not durable yet.
+
+        Meanwhile this agent must not claim that its state is complete up to the present, or the
+        window could expire before the revision is known.
+        """
+        return bool(self._revisions)
 
     def _lane_of(self, operation: Operation, cost: int) -> _Lane:
         if not operation.from_client:

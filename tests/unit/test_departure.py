@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from agent.crdt.member_status import Status
 from agent.entry import Entry
+from agent.errors import RemovedAgent
 from agent.replica.departure import Phase, current, next_phase, removing
 from agent.replica.exchange import Cursor, PeerView
+from agent.replica.final_marks import OverrideFinal
+from agent.replica.moderation import Dismiss
 from agent.replica.ring_changes import ChangeAgent
 from agent.replica.state import State
 from tests.unit.core_agents import CoreAgent, meet
@@ -33,6 +38,25 @@ def test_each_phase_waits_for_every_peer() -> None:
     assert next_phase(last, a.state, {"b": before}, ()) == Phase.REMOVING
     assert next_phase(last, a.state, {"b": before}, {"b"}) == Phase.LEFT
     assert next_phase(last, a.state, {"b": view_of(a.state)}, ()) == Phase.LEFT
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        ChangeAgent("b", Status.REMOVED),
+        ChangeAgent("b", url="http://127.0.0.1:1"),
+        OverrideFinal(b"window", 1, ("b",), "b is down", "operator"),
+        Dismiss(()),
+    ],
+)
+def test_an_agent_that_has_left_rejects_changes_that_no_peer_would_receive(change):
+    a, b = CoreAgent("a"), CoreAgent("b")
+    meet(a, b)
+    a.must(ChangeAgent("a", Status.REMOVED))
+    before = a.state.seq
+    (answer,) = a.run(change)
+    assert isinstance(answer, RemovedAgent)
+    assert a.state.seq == before
 
 
 def test_the_last_agent_waits_for_another_one() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from pathlib import Path
 
 import pytest
@@ -26,8 +27,10 @@ from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import SetBan
 from agent.replica.received import Import
 from agent.replica.ring_changes import ChangeAgent
+from agent.retention import collector
 from agent.retention.due import look
 from agent.store.backup import opened
+from agent.store.committer import Committer
 from agent.store.lock import DATABASE
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.fixtures import gossip_rig
@@ -259,6 +262,46 @@ async def test_a_final_is_certified_while_members_are_banned(
         await certified(ring)
         assert len(banned) == 2
         assert len(a.certifier.lists.of(space_of(a))) == 1
+
+
+@pytest.mark.parametrize("names", [("a",), ("a", "b")])
+async def test_expiry_waits_for_a_revision_whose_commit_stalls(tmp_path, monkeypatch, names):
+    run, stalled, resume, looks = Committer.run, threading.Event(), threading.Event(), []
+
+    def stalling(committer, operations, now_ms):
+        if any(isinstance(each, OverrideFinal) for each in operations):
+            stalled.set()
+            resume.wait(PATIENCE_S)
+        return run(committer, operations, now_ms)
+
+    def counted(snapshot, state, now_ms, *arguments, **options):
+        result = look(snapshot, state, now_ms, *arguments, **options)
+        looks.append((state.agent, now_ms))
+        return result
+
+    async with ring_of(tmp_path, names) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await a.do(scores(p=5))
+        ring.clock.ms = CLOSED
+        await certified(ring)
+        await acknowledged(ring)
+        monkeypatch.setattr(Committer, "run", stalling)
+        monkeypatch.setattr(collector, "look", counted)
+        revising = asyncio.create_task(a.do(OverrideFinal(space_of(a), 1, (), "again", "op")))
+        try:
+            await eventually(stalled.is_set)
+            stalled_ms = a.peers.now_ms()
+            ring.clock.ms = end_ms = CLOSED + 3 * DAY
+            # The collector's own loop may already be waiting behind the stalled commit.
+            looking = asyncio.create_task(a.collector._set_marks(a.queue.state))
+            await eventually(lambda: {name for name, ms in looks if ms == end_ms} == {*names})
+            assert a.peers.times().get("a", 0) <= stalled_ms
+        finally:
+            resume.set()
+        await asyncio.gather(revising, looking)
+        await certified(ring, version=1)
+        assert shown(await rows(a)) == [(1, "p", 5)]
 
 
 async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -> None:
