@@ -44,6 +44,7 @@ from agent.store.commit_queue import CommitQueue
 from agent.store.readers import Readers
 from agent.store.token import read_token
 
+VERSION = version("tallyring")  # read once, because that parses the package metadata
 FIRST_NUMBER = 1_000_000  # of a call: above those that were made before this agent began
 DAMAGED_MAX = 10_000  # cells remembered; a scrub finds the others again
 VIEWS_MAX = 512  # processes remembered; each has proven the secret
@@ -129,7 +130,7 @@ class Peers:
     def announcement(self) -> Announce:
         """This agent's announcement to the ring."""
         region, url = self.config.agent.region, self.config.advertise
-        return Announce(region, url, version("tallyring"), shards=self._local_shards)
+        return Announce(region, url, VERSION, shards=self._local_shards)
 
     def next_number(self) -> int:
         """Number a call: greater than all before."""
