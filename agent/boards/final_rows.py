@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b, sha256
 from typing import TYPE_CHECKING, Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+import msgpack
 import msgspec
 import zstandard
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:  # the rules, which a command that verifies a file does withou
     from agent.boards.rules.base import Standing
 
 CHUNK_ROWS = 1_000
+_ARRAY_16 = b"\xdc"  # in MessagePack, an array whose length follows in two bytes
 CHUNK_BYTES_MAX = 2**20  # unpacked: a row with the longest name and four groups has under 900 bytes
 SALT_BYTES = 16
 SUM_MODULUS = 2**256  # of the sum over the digests of live standings
@@ -246,11 +248,30 @@ def split_chunk(data: bytes) -> tuple[ListHeader, list[msgspec.Raw]]:
     return _unpack(data, _undecoded)
 
 
-def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[ListHeader, list[Any]]:
+def row_in(data: bytes, position: int) -> FinalRow:
+    """One row of a chunk without a header, faster than by `split_chunk`. Raises ValueError."""
+    packed, unpacker = _decompressed(data), msgpack.Unpacker()
+    unpacker.feed(_ARRAY_16 + position.to_bytes(2))  # of the preceding rows, to skip them at once
+    unpacker.feed(packed[3:] if packed[:1] == _ARRAY_16 else packed[1:])
     try:
-        packed = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
+        unpacker.skip()
+        return msgspec.convert(unpacker.unpack(), FinalRow)
+    except msgpack.UnpackException as error:
+        raise ValueError(f"row {position} of a chunk of the final standings is missing") from error
+
+
+def _decompressed(data: bytes) -> bytes:
+    try:
+        return zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES_MAX)
+    except (zstandard.ZstdError, TypeError) as error:
+        raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
+
+
+def _unpack(data: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> tuple[ListHeader, list[Any]]:
+    packed = _decompressed(data)
+    try:
         content = decoder.decode(packed)
-    except (zstandard.ZstdError, ValueError, TypeError) as error:
+    except ValueError as error:
         raise ValueError(f"cannot read a chunk of the final standings: {error}") from error
     if isinstance(content, list):
         return NO_HEADER, content

@@ -26,6 +26,7 @@ from agent.boards.final_rows import (
     ListHeader,
     decode_row,
     pack_chunk,
+    row_in,
     split_chunk,
     unpack_chunk,
     without_names,
@@ -35,7 +36,7 @@ from agent.store.schema import is_damage
 
 FORMAT = 1  # the database's `user_version`
 CHUNKS_KEPT = 16  # unpacked, about 100 KB each
-ENTRIES_PER_STEP = 16
+ROWS_PER_STEP, ENTRIES_PER_STEP = 40, 2
 _SUMMARY = b"s"
 
 Paced: TypeAlias = Callable[[], None]
@@ -93,15 +94,16 @@ def write_list(
     _create(db)
     hash_, index, remaining, members = ListHash(space, header), IndexBuilder(db), iter(rows), 0
     while True:
-        chunk = list(islice(remaining, chunk_rows))
-        if chunk or not members:
-            pace()
-            for row in chunk:
+        chunk: list[FinalRow] = []
+        while more := list(islice(remaining, min(ROWS_PER_STEP, chunk_rows - len(chunk)))):
+            for row in more:
                 hash_.add(row)
+            index.add(more, members + len(chunk))
+            chunk += more
+            pace()
+        if chunk or not members:
             body = pack_chunk(chunk, NO_HEADER if members else header)
             db.execute("INSERT INTO chunks VALUES (?, ?)", (members // chunk_rows, body))
-            pace()
-            index.add(chunk, members)
         members += len(chunk)
         if len(chunk) < chunk_rows:
             break
@@ -176,7 +178,9 @@ class ListReader:
             self._chunks[chunk] = split_chunk(self.chunk(chunk))[1]
         if position >= len(self._chunks[chunk]):
             raise ValueError(f"row {number} of the final standings is not stored on this agent")
-        row = decode_row(self._chunks[chunk][position])
+        return self._shown(decode_row(self._chunks[chunk][position]))
+
+    def _shown(self, row: FinalRow) -> FinalRow:
         return row.erased() if row.member is not None and self._is_erased(row.member) else row
 
     def numbers(self, group: Group | None, offset: int, limit: int) -> Sequence[int]:
@@ -187,8 +191,12 @@ class ListReader:
 
     def find(self, member: bytes) -> FinalRow | None:
         """A member's row; None if it has none or is erased."""
-        rows = map(self.row, self.index.candidates(member))
+        rows = map(self._single_row, self.index.candidates(member))
         return next((row for row in rows if row.member == member), None)
+
+    def _single_row(self, number: int) -> FinalRow:
+        chunk, position = divmod(number, self.summary.chunk_rows)
+        return self._shown(row_in(self.chunk(chunk), position)) if chunk else self.row(number)
 
     def rank_in(self, group: Group, row: FinalRow) -> int:
         """A row's rank in its group. The first `rank - 1` rows are those that outrank it."""
