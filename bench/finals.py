@@ -34,7 +34,7 @@ SHARDS = 4
 HOUR_MS = 3_600_000
 POLL_S = 0.25
 BASELINE_S = 20.0
-RESULTS_PER_S = 100  # of the mix; four shards on two cores do not hold the 250 of `background`
+RESULTS_PER_S = 50  # of the mix; at 100, four shards on two cores are at its limits already
 ROUNDS, NAMES = 3, 20_000
 RANK = f"/v1/boards/{BOARD}/entries/{{}}?window={WINDOW}"
 LOOKUP = f"/v1/boards/{BOARD}/windows/{WINDOW}/final/{{}}"

@@ -9,6 +9,8 @@ from collections import defaultdict
 import pytest
 from hypothesis import HealthCheck, settings
 
+from agent.store import pace
+
 settings.register_profile(
     "seeded",
     derandomize=True,
@@ -56,6 +58,12 @@ def no_leaked_sockets(request):
     gc.collect()  # unreachable sockets and files emit ResourceWarning, which is an error
     leaked = _open_sockets() - before
     assert not leaked, f"{request.node.name} left sockets open: {leaked}"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_earlier_requests():
+    """The request rate paces background work, and belongs to the whole process."""
+    pace.requests = pace.RequestRate()
 
 
 def _open_sockets():

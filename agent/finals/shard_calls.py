@@ -10,7 +10,7 @@ from agent.finals.standings import Late
 from agent.region.shard_client import ShardCall
 from agent.store.final_list import Held
 
-PAGE_ROWS = 2_000
+PAGE_ROWS = 1_000
 
 
 class Survey(NamedTuple):

@@ -37,7 +37,7 @@ from agent.replica.state import State
 from agent.store.final_list import Paced
 from agent.store.reads import Snapshot
 
-PAGE_CELLS = 250
+PAGE_CELLS = 64
 LATE_SHOWN_MAX = 1_000
 WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of likes
 

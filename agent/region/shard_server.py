@@ -16,6 +16,7 @@ from agent.region.reader_policy import READER_POLICY, PolicyRequest, PolicyUpdat
 from agent.region.region import Region
 from agent.region.shard_client import CALLS, VERSION
 from agent.region.standings import SHARD_STANDINGS
+from agent.store import pace
 
 _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
@@ -26,6 +27,7 @@ async def dispatch(region: Region, name: str, body: bytes) -> bytes:
     if kind is None:
         raise NotFound("unknown_route", f"unknown shard call {name[:80]!r}")
     calls = [kind.answer(region, request) for request in _requests.decode(body)]
+    pace.requests.count += len(calls)
     results = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)
     return msgspec.msgpack.encode(results)
 

@@ -41,7 +41,7 @@ from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
-from agent.store.pace import Pace, is_busy, slowdown
+from agent.store.pace import Pace, is_serving, slowdown
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -243,7 +243,7 @@ class CellScrubber:
         repaired = False
         while not walk.done:
             before = walk.cells
-            cells_max = BUSY_PAGE_CELLS if is_busy() and not fast else PAGE_CELLS
+            cells_max = BUSY_PAGE_CELLS if is_serving() and not fast else PAGE_CELLS
             try:
                 findings = await walk.step(cells_max)
             except ExchangeRefused as error:

@@ -39,7 +39,6 @@ from agent.store.writeback import SyncFailed, synced_gradually
 SWEEP_ROWS = 20_000
 REPLAY_BYTES_MAX = 16 * 2**20  # a replay may run in a busy agent, for a snapshot
 DURABLE, SYNC_FAILED = b"durable\n", b"sync failed\n"
-NICE = 5  # so that the agent's own process goes first
 
 
 class Merged:
@@ -234,8 +233,6 @@ def main(database: Path, ids: str) -> int:
     Args:
         ids: of the files that the agent has open; see file_ids.
     """
-    with suppress(OSError):  # systemd may not allow it
-        os.nice(NICE)
     gc.disable()  # rows have no cycles, and are very many
     if file_ids(database) != ids:  # they were removed or replaced: these are not the agent's
         return 1

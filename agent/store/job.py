@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, Self, TypeVar
 
-from agent.store.pace import Pace
+from agent.store import pace
 
 Result = TypeVar("Result")
+
+# A job runs in all shards at once, so it takes the longest rests as soon as there are requests.
+STEP_S, SERVING_STEP_S = 0.004, 0.0005
 
 
 class Job:
@@ -21,7 +25,7 @@ class Job:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._pace = Pace()
+        self._step_began_s = time.monotonic()
         self._has_ended = False
         self._awaited: Future[Any] = Future()
 
@@ -33,8 +37,12 @@ class Job:
         self._awaited.cancel()
 
     def rest(self) -> None:
-        """Rest after a step of a few milliseconds."""
-        self._pace()
+        """Rest if the step has lasted long enough. Call it more than once per millisecond."""
+        step_s, is_serving = time.monotonic() - self._step_began_s, pace.is_serving()
+        if step_s >= (SERVING_STEP_S if is_serving else STEP_S):
+            times = pace.REST_TIMES_MAX if is_serving else pace.REST_TIMES_MIN
+            time.sleep(min(pace.REST_S_MAX, times * step_s))
+            self._step_began_s = time.monotonic()
         if self._has_ended:
             raise CancelledError
 
@@ -47,7 +55,7 @@ class Job:
         if self._has_ended:
             future.cancel()  # type: ignore[unreachable]  # set by another thread
         result = future.result()
-        self._pace = Pace()
+        self._step_began_s = time.monotonic()
         return result
 
 

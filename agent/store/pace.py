@@ -11,6 +11,7 @@ import asyncio
 import time
 
 BUSY_REQUESTS_PER_S = 100  # each multiple of this rate adds one step's duration to a rest
+SERVING_REQUESTS_PER_S = 20  # low, because a read may wait for a step in each of several shards
 REST_TIMES_MIN = 0.5  # for the writer, which a few large requests can keep busy
 REST_TIMES_MAX = 4.0  # so that background work keeps a fifth of the time under any load
 REST_S_MAX = 0.05  # a longer step was mostly waiting
@@ -37,6 +38,11 @@ class RequestRate:
 
 requests = RequestRate()  # one per process, like the interpreter lock
 reads = RequestRate()  # the requests that change nothing
+
+
+def is_serving() -> bool:
+    """Return whether enough requests arrive for one long step to show in their p99."""
+    return requests.per_s(time.monotonic()) >= SERVING_REQUESTS_PER_S
 
 
 def is_busy() -> bool:

@@ -57,6 +57,7 @@ from agent.store.lock import file_ids, flush_lock
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
+from agent.store.pace import is_serving
 from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
     checkpoint,
@@ -81,9 +82,11 @@ MEMTABLE_BYTES_MAX = 124 * 2**20
 # The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
 MEMTABLES_MAX = 2
 LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of `cells`
-# Up to this size the thread flushes by itself; a larger one would hold up the event loop, with
-# which it shares the interpreter lock.
+# Up to this size the thread flushes by itself; a larger flush would block the event loop, with
+# which it shares the interpreter lock. The limit is lower while requests arrive.
 SMALL_BYTES_MAX = 2**20
+SERVING_DIVISOR = 16
+FLUSHER_NICE = 5  # set by the agent, so that it also covers the child's imports
 # A flush beside this process that takes longer is given up: a full memtable takes some seconds.
 FLUSH_S = 300.0
 RESERVED_S = 1.0  # at most, for an operation to get from `tables_written` to the writer thread
@@ -376,7 +379,7 @@ class SqliteStore:
         parts = [each.segment for each in sealed]
         size = sum(each.memtable.size for each in sealed)
         if (
-            size <= SMALL_BYTES_MAX
+            size <= SMALL_BYTES_MAX // (SERVING_DIVISOR if is_serving() else 1)
             or self._ends
             or not self._flush_beside(parts, sealed[-1].view.number)
         ):
@@ -432,13 +435,16 @@ class SqliteStore:
                         command,
                         stdin=subprocess.PIPE,
                         stdout=subprocess.PIPE,
-                        start_new_session=True,
+                        process_group=0,  # in another session, Linux would ignore its priority
                         pass_fds=[lock],
                         env=os.environ | import_environment(),
                     )
             except OSError as error:
                 log.warning("no_flushing_process", error=str(error))
                 return False
+            with suppress(OSError):  # systemd may not allow it
+                own = os.getpriority(os.PRIO_PROCESS, 0)
+                os.setpriority(os.PRIO_PROCESS, self._flusher.pid, own + FLUSHER_NICE)
         told, said = self._flusher.stdin, self._flusher.stdout
         assert told is not None
         assert said is not None

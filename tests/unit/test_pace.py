@@ -1,11 +1,13 @@
 """Background work rests in proportion to the request rate, but always makes progress."""
 
 import time
+from types import SimpleNamespace
 
 import pytest
 
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
+from agent.store.job import Job
 from agent.store.pace import Pace, RequestRate, slowdown
 
 
@@ -24,6 +26,21 @@ def test_request_rate_follows_the_last_sample():
     assert rate.per_s(now_s + 0.01) == 0
     assert rate.per_s(now_s + 0.5) == pytest.approx(500)
     assert rate.per_s(now_s + 1) == 0
+
+
+@pytest.mark.parametrize(
+    ("requests_per_s", "step_s", "rests"),
+    [(0, 0.001, []), (0, 0.008, [0.004]), (20, 0.0001, []), (20, 0.001, [0.004]), (20, 9, [0.05])],
+)
+async def test_a_job_takes_short_steps_once_requests_arrive(
+    monkeypatch, requests_per_s, step_s, rests
+):
+    slept, times = [], iter([0, step_s, step_s])
+    clock = SimpleNamespace(monotonic=times.__next__, sleep=slept.append)
+    monkeypatch.setattr("agent.store.job.time", clock)
+    monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: requests_per_s)
+    Job().rest()
+    assert slept == pytest.approx(rests)
 
 
 def waits(transfer, *backlog):

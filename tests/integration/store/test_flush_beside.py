@@ -14,6 +14,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import structlog
@@ -66,6 +67,32 @@ def test_the_tables_are_written_by_another_process(
         assert beside._flusher.poll() is None
         on_disk.put(cell(member, 1))
     assert in_tables(beside.path) == [b"a", b"b"]
+
+
+def test_the_flusher_yields_to_the_agent(beside):
+    """Linux compares priorities only within a session."""
+    beside.flush()
+    pid = beside._flusher.pid
+    assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
+    assert (os.getsid(pid), os.getpgid(pid)) == (os.getsid(0), pid)
+
+
+def test_the_flusher_runs_where_its_priority_may_not_change(beside, monkeypatch):
+    monkeypatch.setattr(os, "setpriority", denied := Mock(side_effect=PermissionError))
+    monkeypatch.setattr(beside, "_flush_here", None)  # no fallback
+    beside.flush()
+    assert denied.called
+    assert in_tables(beside.path) == [b"a"]
+
+
+@pytest.mark.parametrize(("requests_per_s", "is_separate"), [(0, False), (20, True)])
+def test_a_small_flush_leaves_the_process_once_requests_arrive(
+    beside, on_disk, monkeypatch, requests_per_s, is_separate
+):
+    monkeypatch.setattr(sqlite_module, "SMALL_BYTES_MAX", 2 * on_disk.store._memtable.size)
+    monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: requests_per_s)
+    beside.flush()
+    assert (beside._flusher is not None) == is_separate
 
 
 def test_without_another_process_this_one_writes_the_tables(

@@ -2,7 +2,6 @@
 
 import errno
 import fcntl
-import io
 import os
 import sqlite3
 from unittest.mock import Mock
@@ -10,9 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from agent.errors import StoreError
-from agent.store import flush
 from agent.store.journal import SUFFIX
-from agent.store.lock import file_ids
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import IDENTITY, cell, everything, fill
 
@@ -54,11 +51,3 @@ def test_a_zero_filled_last_segment_does_not_prevent_the_start(on_disk, size):
     assert bool(store.state().retired_because) == (size > 33)
     on_disk.open()
     assert everything(on_disk)[3:] == before[3:]
-
-
-def test_the_flusher_runs_where_it_may_not_change_its_priority(on_disk, monkeypatch):
-    monkeypatch.setattr(os, "nice", nice := Mock(side_effect=PermissionError))
-    monkeypatch.setattr("gc.disable", Mock())
-    monkeypatch.setattr("sys.stdin", io.StringIO())
-    assert flush.main(on_disk.path, file_ids(on_disk.path)) == 0
-    assert nice.called
