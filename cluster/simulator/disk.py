@@ -316,8 +316,10 @@ class Disk(MemoryStore):
 
     def rows(self) -> list[tuple[int, Row]]:
         """Every cell as it was written with its lsn, in the order of the log."""
-        return [(lsn, self.damaged.get(key) or self._rows[key]) for key, lsn in self._lsns.items()]
+        written = self._rows | self.damaged
+        return [*zip(self._lsns.values(), map(written.__getitem__, self._lsns), strict=True)]
 
     def values(self) -> dict[Key, Value]:
         """Every cell's value, as it was written."""
-        return {row.key: row.value for _, row in self.rows()}
+        written = self._rows | self.damaged
+        return {key: written[key][3:6] for key in self._lsns}

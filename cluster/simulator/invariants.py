@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from agent.crdt.cell import Key, Row, Value
 from agent.replica.exchange import Reply
@@ -37,37 +38,49 @@ class Claims:
 
     def problems(self, agent: SimulatedAgent, history: History, exempt: Iterable[str]) -> list[str]:
         """I2 and `as_of`; the times of `exempt` agents are not looked at."""
-        problems = [self._cover(agent, history)]
+        held = _Held(agent, history)
+        problems = [self._cover(agent, held, history)]
         problems += [
-            self._times(agent, history, name, until_ms)
+            self._times(held, history, name, until_ms)
             for name, until_ms in sorted(agent.state.times.items())
             if name not in exempt and self.times.get(name, -1) < until_ms
         ]
         return [problem for problem in problems if problem]
 
-    def _cover(self, agent: SimulatedAgent, history: History) -> str:
+    def _cover(self, agent: SimulatedAgent, held: _Held, history: History) -> str:
         for inc, seq in agent.state.vv.items():
             for number in range(self.vectors.get(inc, 0) + 1, seq + 1):
                 for key, value in history.commits.get((inc, number), ()):
-                    mine = agent.disk.value(key)
-                    if (mine is None or mine < value) and not excused(agent, key, history):
+                    if held.lacks(key, value):
+                        mine = agent.disk.value(key)
                         return f"I2: claims ({inc}, {number}), {show(key)} is {mine}, not {value}"
             self.vectors[inc] = max(seq, self.vectors.get(inc, 0))
         return ""
 
-    def _times(self, agent: SimulatedAgent, history: History, name: str, until_ms: int) -> str:
+    def _times(self, held: _Held, history: History, name: str, until_ms: int) -> str:
         self.times[name] = until_ms
         for at_ms, key, value in history.times.get(name, ()):
-            mine = agent.disk.value(key)
-            missing = mine is None or mine < value
-            if at_ms < until_ms and missing and not excused(agent, key, history):
+            if at_ms < until_ms and held.lacks(key, value):
                 return f"as_of: says {name} up to {until_ms}, lacks {show(key)} of {at_ms}"
         return ""
 
 
-def excused(agent: SimulatedAgent, key: Key, history: History) -> bool:
-    """Whether an agent may lack what a cell held: collected, or damaged everywhere."""
-    return key in history.holes or plain.Gone(agent.disk.values()).holds(key)
+class _Held:
+    """The cells of an agent, for one check."""
+
+    def __init__(self, agent: SimulatedAgent, history: History) -> None:
+        self._disk, self._holes = agent.disk, history.holes
+
+    @cached_property
+    def _gone(self) -> plain.Gone:
+        return plain.Gone(self._disk.values())
+
+    def lacks(self, key: Key, value: Value) -> bool:
+        """Whether a cell is below a value, and was neither collected nor corrupt everywhere."""
+        mine = self._disk.value(key)
+        if mine is not None and mine >= value:
+            return False
+        return not (key in self._holes or self._gone.holds(key))
 
 
 def stamp_problems(rows: Iterable[Row], history: History) -> list[str]:
@@ -80,11 +93,11 @@ def cursor_problem(reader: SimulatedAgent, peer: SimulatedAgent, history: Histor
     reading = reader.state.cursors.get(peer.state.log)
     if reading is None:
         return None
+    held = _Held(reader, history)
     for lsn, row in peer.disk.rows():
         if lsn > reading.lsn:
             break
-        mine = reader.disk.value(row.key)
-        if (mine is None or mine < row.value) and not excused(reader, row.key, history):
+        if held.lacks(row.key, row.value):
             return (
                 f"I3: a{reader.place} has read a{peer.place} to {reading.lsn}, not {show(row.key)}"
             )
@@ -99,8 +112,8 @@ def whole_problem(
     reading = None if chunk is None else reader.state.cursors.get(chunk.log)
     if chunk is None or not chunk.head or reading is None or reading.lsn < chunk.to:
         return None
+    held = _Held(reader, history)
     for key, value in served.items():
-        mine = reader.disk.value(key)
-        if (mine is None or mine < value) and not excused(reader, key, history):
+        if held.lacks(key, value):
             return f"I5: a{reader.place} is at the head of {reply.sender.agent}, lacks {show(key)}"
     return None

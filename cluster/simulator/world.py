@@ -218,8 +218,9 @@ class World:
             return
         self.exchanges += 1
         number, process = self.exchanges, caller.state.boot
-        text = message_text(request, caller.state.ring)
-        self._say(f"#{number} a{event.place} -> a{event.peer}: {text}")
+        if self._tracing:
+            text = message_text(request, caller.state.ring)
+            self._say(f"#{number} a{event.place} -> a{event.peer}: {text}")
         self._sent("request", event.asks, lambda: self._arrive(event, request, process, number))
 
     def _sent(self, what: str, arrivals: tuple[int, ...], act: Callable[[], None]) -> None:
@@ -268,10 +269,11 @@ class World:
             self.seen["crash while answering"] += 1
             return
         reply = peer.answer(request, self.clock(event.peer))
-        if reply is not None:
-            text = message_text(reply, peer.state.ring)
-            self._say(f"#{number} a{event.peer} answers: {text}")
-            self._send_back(event, request, reply, peer.served, process, number)
+        if reply is None:
+            return
+        if self._tracing:
+            self._say(f"#{number} a{event.peer} answers: {message_text(reply, peer.state.ring)}")
+        self._send_back(event, request, reply, peer.served, process, number)
 
     def _send_back(
         self,
