@@ -16,7 +16,7 @@ import pytest
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
-from cluster.local_ring.agent import free_port
+from cluster.local_ring.agent import AgentProcess, free_port
 
 ROOT = Path(__file__).parents[2]
 RELEASES = Path(__file__).with_name("releases")
@@ -68,6 +68,13 @@ def wait_for(read, expected=True):
     assert value == expected, value
 
 
+class Forked(AgentProcess):
+    """The current code, which the fork server has already imported."""
+
+    def poll(self):
+        return self.returncode
+
+
 class Agent:
     """An agent whose wall clock starts at `now`, whatever today's date is."""
 
@@ -85,8 +92,8 @@ class Agent:
             f'clock = "{clock}"\nclock_shift_ms = {shift_ms}\nlog_level = "warning"\n'
             f'[ring]\nname = "game"\nsecret_file = "ring.secret"\nseeds = {json.dumps(seeds)}\n'
             + (f"shards = {shards}\n" if shards > 1 else "")  # unknown to the first release
-            + "confirm_s = 0.5\n[keeping]\ninterval_s = 0.1\n"
-            "[gossip]\ninterval_s = 0.2\nbackoff_max_s = 1.0\n"
+            + "confirm_s = 0.5\n[keeping]\ninterval_s = 0.2\n"
+            "[gossip]\ninterval_s = 0.5\nbackoff_max_s = 1.0\n"
         )
 
     def __enter__(self):
@@ -105,7 +112,11 @@ class Agent:
         )
 
     def start(self):
-        self.process = self.python("-m", "agent", "--config", self.config, start_new_session=True)
+        if self.tree == ROOT:
+            self.process = Forked(self.config, self.config.with_suffix(".log"))
+        else:
+            arguments = "-m", "agent", "--config", self.config
+            self.process = self.python(*arguments, start_new_session=True)
         wait_for(self._is_ready)
 
     def _is_ready(self):

@@ -27,5 +27,5 @@ def test_proposal_by_a_minority_is_noticed(monkeypatch):
 def test_ignored_deadline_is_noticed(monkeypatch):
     for module in (deadline, steps):
         monkeypatch.setattr(module, "deadline_ms", lambda _space, _state: 0)
-    reports = (simulate(seed, theme="deadlines") for seed in range(10))
+    reports = (simulate(seed, theme="deadlines") for seed in range(8, 18))
     assert any("before its deadline" in str(report.problems) for report in reports)

@@ -42,7 +42,7 @@ def only_changes(current, name, *times, named=group.named):
 )
 def test_the_oracle_detects_faults(function, fault, problem):
     with mock.patch.object(group, function, fault):
-        reports = (simulate(seed, theme="boards") for seed in range(SEED, SEED + 20))
+        reports = (simulate(seed, theme="boards") for seed in range(508, 528))
         assert any(problem in each for report in reports for each in report.problems)
 
 

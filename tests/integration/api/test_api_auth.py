@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import re
-import shutil
 import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -26,6 +25,7 @@ from agent.service.tokens import CHECK_AGAIN_S, TokenStore, read_tokens
 from agent.store.manual_clock import ManualClock
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
+from tests.integration.fixtures.console_rig import CHROMIUM
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -325,7 +325,6 @@ async def test_a_withdrawn_token_ends_its_streams_and_urls(
     assert (await api.get(url)).status == 401
 
 
-CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 SCRIPT = """
 <script type="module">
   const agent = "AGENT", headers = {Authorization: "Bearer season"};

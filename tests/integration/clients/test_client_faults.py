@@ -24,7 +24,7 @@ from cluster.local_ring.proxy import Direction, Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.waiting import eventually
 
-SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.2}}
+SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.5}}
 PLAYERS, WRITERS = 7, 8
 WAITING = 5_000  # entries in the outbox of the process that is killed
 DELAY_S = 1.0  # of its links: it is killed before it hears that the first entries are counted

@@ -14,7 +14,7 @@ from tests.integration.fixtures.local_ring_rig import add, define, ring_of, scor
 from tests.waiting import eventually
 
 # What a proxy refuses is looked for again soon; nothing else is changed.
-SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.2}}
+SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.5}}
 SUM = BoardSpec("b", "sum", ties="member")
 
 
