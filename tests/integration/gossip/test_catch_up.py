@@ -91,7 +91,12 @@ async def test_a_backlog_is_read_from_one_peer_and_survives_its_death():
         assert re.search(progress, verdict(answer))
         assert re.search(progress, "\n".join(whole_ring(answer, 100)))
         assert (await contacts(source))["ap"]["serving"] is not None
-        assert peers[other]["rows_left"] > peers[source]["rows_left"] > 0
+
+        async def source_is_ahead():
+            left = {name: contact["rows_left"] for name, contact in (await contacts("ap")).items()}
+            return left[other] > left[source] > 0
+
+        await eventually(source_is_ahead)
 
         ring.kill(source)
         ring[other].proxy.delay(0, ring["ap"].source)
