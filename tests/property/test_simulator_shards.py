@@ -193,3 +193,9 @@ def test_split_of_real_files_keeps_every_version(monkeypatch):
     assert world.seen["split with final standings"] == len(REGIONS)
     monkeypatch.setattr(split, "SHARDED_KINDS", {})
     assert "version 0 has disappeared" in str(run(SPLIT, shards=1, sqlite=True).problems)
+
+
+def test_both_sides_of_a_partition_can_certify_the_same_revision():
+    """Only one of the two certificates is by agents that knew the other side's earlier list."""
+    report = simulate(657, theme="shards")
+    assert report.ok, report.problems

@@ -25,12 +25,12 @@ class _Served:
     """What one region has served of a window.
 
     readable: the versions whose rows it had, each with the database that was last checked.
-    conflict: the version at which it last showed one.
+    conflict: the certificates of the list at which it last showed one.
     """
 
     versions: set[Version] = field(default_factory=set)
     readable: dict[Version, bytes] = field(default_factory=dict)
-    conflict: int | None = None
+    conflict: set[Certificate] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -39,14 +39,15 @@ class _Window:
 
     copies: by hash, the rows as they were merged.
     overrides: by version, whom each one excluded and the hashes that its operator saw.
-    informed: by certified version, the hashes that its agents knew when it was certified.
+    informed: by certificate, the hashes that its agents knew when they made it. Both sides of a
+        partition can certify the same list as the same version.
     """
 
     copies: dict[bytes, list[FinalRow]] = field(default_factory=dict)
     overrides: defaultdict[int, list[tuple[set[str], set[bytes]]]] = field(
         default_factory=lambda: defaultdict(list)
     )
-    informed: dict[Version, set[bytes]] = field(default_factory=dict)
+    informed: dict[Certificate, set[bytes]] = field(default_factory=dict)
     served: defaultdict[str, _Served] = field(default_factory=lambda: defaultdict(_Served))
     has_expired: bool = False
 
@@ -93,11 +94,12 @@ class Judge:
         served = window.served[node.region]
         for number, _ in sorted(served.versions - {each[:2] for each in final.lists}):
             yield f"version {number} has disappeared"
+        for _, certificate in final.certificates.values():
+            if certificate not in window.informed:
+                yield from self._new_problems(node, space, certificate)
         for certificate in final.lists:
             version, database = certificate[:2], node.disk.list_of(space, certificate.hash)
             served.versions.add(version)
-            if version not in window.informed:
-                yield from self._new_problems(node, space, certificate)
             if database is None:
                 if version in served.readable or (version[0], node.name) in {
                     key for key, (_, its) in final.certificates.items() if its[:2] == version
@@ -116,20 +118,20 @@ class Judge:
         )
 
     def _new_problems(self, node: Node, space: bytes, certificate: Certificate) -> Iterator[str]:
-        """Check a version when its first agent certifies it."""
+        """Check a certificate when its first agent makes it."""
         window, ring, number = self._windows[space], self._ring, certificate.version
         assert isinstance(certificate.agents, tuple)
         excluded = {each.name for each in ring} - {*certificate.agents}
         if number:
             if not any(excluded == without for without, _ in window.overrides[number]):
                 yield f"version {number} excludes {sorted(excluded)}, unlike its override"
-        elif any(other == 0 for other, _ in window.informed):
+        elif any(each.version == 0 and each.hash != certificate.hash for each in window.informed):
             yield "version 0 was certified with two different lists"
         elif excluded != {*(certificate.absent or ())}:
             yield f"version 0 excludes {sorted(excluded)} without saying so"
         elif excluded and not self._may_exclude(space, excluded):
             yield f"version 0 excludes {sorted(excluded)} without a deadline or a majority"
-        window.informed[certificate[:2]] = {
+        window.informed[certificate] = {
             hash_
             for region, nodes in ring.regions.items()
             if nodes[0].name in certificate.agents
@@ -158,22 +160,24 @@ class Judge:
         if (current := final.in_force) is None:
             return
         others = [each for each in final.lists if each.hash != current.hash]
-        informed, overrides = window.informed[current[:2]], window.overrides[current.version]
+        certificates = {each for _, each in final.certificates.values() if each[:2] == current[:2]}
+        informed = {hash_ for each in certificates for hash_ in window.informed[each]}
+        overrides = window.overrides[current.version]
         if final.conflict:
-            self._seen["conflict shown"] += served.conflict != current.version
-            served.conflict = current.version
+            self._seen["conflict shown"] += served.conflict != certificates
+            served.conflict = certificates
             if all(
                 each.version < current.version and all(each.hash in saw for _, saw in overrides)
                 for each in others
             ):
                 yield f"version {current.version} shows a conflict, although it knew all lists"
-        elif served.conflict == current.version:
+        elif served.conflict == certificates:
             yield f"the conflict of version {current.version} has vanished without a revision"
         elif any(each.version == current.version or each.hash not in informed for each in others):
             yield f"version {current.version} replaces a list that it did not know, and no conflict"
-        elif served.conflict is not None:
+        elif served.conflict:
             self._seen["conflict ended by a revision"] += 1
-            served.conflict = None
+            served.conflict = set()
 
     def _expiry_problems(self, node: Node, space: bytes) -> Iterator[str]:
         """Check the first node that lets a window expire."""
