@@ -14,7 +14,6 @@ from agent.errors import TallyringError
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import basis_of
 from agent.finals.shard_calls import (
-    PAGE_ROWS,
     SHARD_PAGE,
     SHARD_RELEASE,
     SHARD_SORT,
@@ -82,9 +81,9 @@ class ListMaker:
                 page = job.wait(partial(SHARD_PAGE.ask, self._shards, shard, (sorting, number)))
             else:
                 page = job.wait(partial(self._own.page, sorting, number))
-            yield from page
-            if len(page) < PAGE_ROWS:
+            if not page:  # not a short one: another version may have another page size
                 return
+            yield from page
 
     async def _release_all(self, shards: range, release: Release) -> None:
         async def release_in(shard: int) -> None:
