@@ -1,4 +1,4 @@
-"""The event loop of agents and commands: uvloop, with a guard against closing a socket twice."""
+"""The event loop of agents and commands: uvloop, with guards for failed TLS handshakes."""
 
 from __future__ import annotations
 
@@ -27,6 +27,16 @@ class _Loop(uvloop.Loop):
         finally:
             if sock is not None:
                 sock.detach()
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Log an unhandled error, except that of a connection attempt that was abandoned.
+
+        If an attempt is cancelled just as its handshake fails, uvloop 0.23 leaves the failure in a
+        future that nobody awaits.
+        """
+        is_plain_future = type(context.get("future")) is asyncio.Future
+        if not (is_plain_future and isinstance(context.get("exception"), OSError)):
+            super().default_exception_handler(context)
 
 
 def run(main: Coroutine[Any, Any, Result]) -> Result:

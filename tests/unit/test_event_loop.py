@@ -1,6 +1,7 @@
-"""A connection's descriptor is closed exactly once, however the connection ends."""
+"""However a connection ends, its descriptor is closed once and no traceback is logged."""
 
 import asyncio
+import gc
 import os
 import socket
 import ssl
@@ -70,3 +71,32 @@ def test_the_transport_closes_its_descriptor(listener, ending):
     if ending == "close":
         with listener.accept()[0] as accepted:
             assert accepted.recv(16) == b"hello"
+
+
+@pytest.mark.parametrize("turns", range(1, 5))
+def test_a_cancelled_handshake_that_also_failed_logs_nothing(listener, caplog, turns):
+    async def scenario():
+        client = socket.create_connection(listener.getsockname())
+        with listener.accept()[0] as accepted:
+            accepted.sendall(b"not a TLS record")
+            connecting = asyncio.ensure_future(connect(client, tls=True))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            connecting.cancel()
+            await asyncio.gather(connecting, return_exceptions=True)
+
+    event_loop.run(scenario())
+    gc.collect()
+    assert caplog.text == ""
+
+
+def test_the_error_of_a_task_that_nobody_awaits_is_logged(caplog):
+    async def fail():
+        raise ConnectionResetError("forgotten")
+
+    async def scenario():
+        await asyncio.wait([asyncio.ensure_future(fail())])
+
+    event_loop.run(scenario())
+    gc.collect()
+    assert "ConnectionResetError: forgotten" in caplog.text
