@@ -1,10 +1,9 @@
 """The flush process as a child: what it imports, and what happens when it outlives its agent."""
 
 import os
-import signal
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psutil
 import pytest
@@ -16,16 +15,16 @@ from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import IDENTITY
 from tests.integration.store.test_failed_sync import ROOT, count_members
 
-# Dies with a flush request in the pipe of a flush process that is stopped.
+# Is killed with a flush request in the pipe of a flush process that is stopped.
 KILLED_AGENT = """
-import os, signal, sys
+import signal, sys
 from pathlib import Path
 from agent.store import sqlite
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
-def die():
+def wait_to_be_killed():
     print(bench.store._flusher.pid, flush=True)
-    os.kill(os.getpid(), signal.SIGKILL)
+    signal.pause()
 
 sqlite.SMALL_BYTES_MAX = -1
 bench = SqliteBench(Path(sys.argv[1]))
@@ -35,28 +34,35 @@ bench.put(cell("m1", 1))
 bench.store.flush()
 bench.put(cell("m2", 1))
 bench.store._flusher.send_signal(signal.SIGSTOP)
-sqlite.poll = die
+sqlite.poll = wait_to_be_killed
 bench.store.flush()
 """
 
 
-def test_the_folder_is_not_locked_before_an_orphaned_flush_ends(tmp_path, monkeypatch):
+@pytest.fixture
+def orphan(tmp_path):
+    """The stopped flush process of a killed agent."""
+    command = [sys.executable, "-c", KILLED_AGENT, tmp_path / DATABASE]
+    with (
+        (tmp_path / "stderr").open("w") as stderr,
+        subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=stderr) as agent,
+    ):
+        flusher = psutil.Process(int(next(line for line in agent.stdout if line.strip().isdigit())))
+        # The kernel sends SIGHUP to a stopped process once its group has no parent in the session.
+        keeper = subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, process_group=flusher.pid)
+        agent.kill()
+    with keeper:
+        yield flusher
+        with suppress(psutil.NoSuchProcess):
+            flusher.kill()
+
+
+def test_the_folder_is_not_locked_before_an_orphaned_flush_ends(tmp_path, monkeypatch, orphan):
     database = tmp_path / DATABASE
-    command = [sys.executable, "-c", KILLED_AGENT, database]
-    with (tmp_path / "stderr").open("w") as stderr:
-        agent = subprocess.run(
-            command, cwd=ROOT, stdout=subprocess.PIPE, stderr=stderr, check=False
-        )
-    assert agent.returncode == -signal.SIGKILL
-    orphan = psutil.Process(int(agent.stdout.split()[-1]))
-    try:
-        with monkeypatch.context() as patch:
-            patch.setattr(lock, "FLUSH_WAIT_S", 0)
-            with pytest.raises(StoreError, match="flush process"), locked(tmp_path):
-                pass
-    except BaseException:
-        orphan.kill()
-        raise
+    with monkeypatch.context() as patch:
+        patch.setattr(lock, "FLUSH_WAIT_S", 0)
+        with pytest.raises(StoreError, match="flush process"), locked(tmp_path):
+            pass
     with locked(tmp_path, on_wait=orphan.resume):
         assert not os.path.lexists(f"{database}-wal")  # its last connection has closed
         assert count_members(database) == 2
