@@ -70,6 +70,7 @@ from agent.retention.due import SharedExpiry
 from agent.store.committer import Commit
 from agent.store.final_list import Held
 from agent.store.finals import final_in
+from agent.store.pace import ScanTimer, rest_after
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
@@ -79,9 +80,7 @@ WINDOWS_AT_ONCE = 16
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
 STEPS = {MakeKey: "make_key", SumStandings: "sum", CopyStandings: "copy"}
-FIND_REST_TIMES = 10  # the pause after a look at all windows, as a multiple of its time
 COPY_REST_MAX_S = 60.0  # after a failed copy; otherwise as long as it took
-REST_MAX_S = 5.0  # after a survey, which may only have waited for a shard
 
 
 @dataclass(slots=True)
@@ -157,9 +156,8 @@ class Certifier:
         self._seen = _watched(queue.state)
         self._certificates_read = False
         self._working = asyncio.Lock()  # one window is read at a time, to leave room for writes
-        self._all = True  # all windows are looked at in the next round
+        self._finds = ScanTimer(interval_s)  # of all windows
         self._attend: set[bytes] = set()
-        self._look_at = self._rested_at = 0.0
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()
         self._counts = CertifyingCounts()
@@ -180,7 +178,7 @@ class Certifier:
             self._look_again(mark.member)
         watched = _watched(commit.state)
         if commit.mended or any(map(is_not, watched, self._seen)):
-            self._seen, self._all = watched, True
+            self._seen, self._finds.is_requested = watched, True
             self._loop.wake()
 
     def _look_again(self, space: bytes) -> None:
@@ -286,9 +284,7 @@ class Certifier:
             with suppress(Unavailable):  # its last report remains true, and status shows the shard
                 await self.survey_shards()
         await self.certified.add_marks(self._confirmed_ms())
-        return max(
-            self._interval_s, min(REST_MAX_S, FIND_REST_TIMES * (time.monotonic() - began_s))
-        )
+        return max(self._interval_s, rest_after(time.monotonic() - began_s))
 
     async def survey_shards(self) -> None:
         """Update `others.reports`. Raises `busy` if a shard does not respond."""
@@ -297,7 +293,7 @@ class Certifier:
             Survey(collected_of(state), [*self._pending], self.certified.current_lists())
         )
         if self.others.windows() != known:
-            self._all = True
+            self._finds.is_requested = True
             self._loop.wake()
 
     async def _finals(self, spaces: Sequence[bytes]) -> list[Final]:
@@ -309,12 +305,9 @@ class Certifier:
         try:
             await self.turn()
         except TallyringError:  # the writer is busy, or the file can't be read now
-            self._all = True
+            self._finds.is_requested = True
             raise
-        return self._next_find_at() - time.monotonic()
-
-    def _next_find_at(self) -> float:
-        return self._rested_at if self._all else self._look_at
+        return self._finds.due_in_s()
 
     async def turn(self) -> None:
         """Take all steps that are possible now.
@@ -325,10 +318,10 @@ class Certifier:
         """
         state = self._queue.state
         if state.ring.was_removed(state.agent):
-            self._look_at = time.monotonic() + self._interval_s
-            return
+            with self._finds.scanning():
+                return
         await self.converter.keep_frozen_copies()
-        if time.monotonic() >= self._next_find_at():
+        if not self._finds.due_in_s():
             await self._find(state)
         attend, self._attend = sorted(self._attend), set()
         for start in range(0, len(attend), WINDOWS_AT_ONCE):
@@ -342,14 +335,14 @@ class Certifier:
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
-        began, elsewhere = time.monotonic(), self.others.windows()
-        self._all, self._look_at = False, began + self._interval_s
-        closed = await self._readers.read(
-            lambda snapshot: closed_windows(
-                elsewhere.union(group[0] for group in state.marks.grouped(snapshot.spaces())), state
-            )
-        )
-        self._rested_at = time.monotonic() + FIND_REST_TIMES * (time.monotonic() - began)
+        elsewhere = self.others.windows()
+
+        def closed_in(snapshot: SqliteSnapshot) -> set[bytes]:
+            here = (group[0] for group in state.marks.grouped(snapshot.spaces()))
+            return closed_windows(elsewhere.union(here), state)
+
+        with self._finds.scanning():
+            closed = await self._readers.read(closed_in)
         self._done &= closed
         if not self._certificates_read:
             kinds = [kind_in(state.shard, each) for each in (Kind.CERTIFICATE, Kind.DIGEST)]

@@ -26,6 +26,7 @@ from agent.repair.redis_compare import (
     Difference,
     Reason,
 )
+from agent.store.pace import Pace
 from agent.store.profiles import profiles_after, read_profiles
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
@@ -52,17 +53,18 @@ class ProfileComparer:
         result = await self._begin()
         if result.reason:
             return result
+        pace = Pace()
         after: bytes | None = b""
         while after is not None:
             members, after = await self._members_after(after)
             await self._compare(members, result)
             result.members += len(members)
-            await asyncio.sleep(self._rest_s)
+            await pace.rest(self._rest_s)
         cursor = -1
         while cursor:
             cursor, members = await self._scan_redis(max(cursor, 0))
             await self._compare(members, result, unknown_only=True)
-            await asyncio.sleep(self._rest_s)
+            await pace.rest(self._rest_s)
         return await self._end(result)
 
     async def compare_sample(self, random: Random) -> Comparison:

@@ -2,9 +2,9 @@
 
 In each round every window is compared once: its meta, the expiry of its keys, its size, its best
 members, and some random ones. A round takes `projection.patrol_s`, over which the windows are
-spread. After each window the scrubber rests nine times as long as the comparison took, so with very
-many windows a round takes longer. Once a day, at 03:00 UTC, every member is compared. The size of a
-window with many unflushed members is not compared, because counting them is too expensive.
+spread. The scrubber rests after each window (agent/store/pace.py), so with very many windows a
+round takes longer. Once a day, at 03:00 UTC, every member is compared. The size of a window with
+many unflushed members is not compared, because counting them is too expensive.
 
 Members and metas that differ are rewritten and compared again; a window with many differences is
 refilled. Each round ends with a sweep that removes keys that belong to no window.
@@ -34,6 +34,7 @@ from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
 from agent.repair.profile_compare import ProfileComparer
 from agent.repair.redis_compare import Comparison, Difference, WindowComparer, compare_keys
+from agent.store.pace import rest_after
 from agent.store.readers import Readers
 
 logger = structlog.get_logger()
@@ -43,7 +44,6 @@ LOGGED_MAX = 20  # differences of one window
 LOGGED_IN_ROUND_MAX = 200  # of all windows; the others are counted
 RECENT_MAX = 20  # differences in the report
 BEHIND_MAX_S = 2.0  # nothing is compared while the projection is further behind
-REST_TIMES = 9.0  # as long as a comparison took: at most a tenth of a core
 REST_MAX_S = 1.0  # a comparison that took longer was mostly waiting
 PAGE_REST_S = 0.05  # between pages of a scan, which take a tenth of it
 KEYS_AGAIN_S = 0.2  # between two looks at keys that differ: a change may be on its way
@@ -154,7 +154,7 @@ class RedisScrubber:
         finally:
             if not self._round:
                 self._end_round()
-        return min(REST_TIMES * (time.monotonic() - now), REST_MAX_S)
+        return rest_after(time.monotonic() - now, REST_MAX_S)
 
     def _begin_round(self, now: float) -> None:
         windows = self._windows()

@@ -44,6 +44,7 @@ from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
+from agent.store.pace import Pace, ScanTimer
 from agent.store.readers import Readers
 
 logger = structlog.get_logger()
@@ -51,8 +52,6 @@ Item = TypeVar("Item")
 
 BATCH_MAX = 200  # marks or lifted bans in one transaction
 REST_MIN_S = 0.02  # between two chunks
-REST_TIMES = 4  # the pause after a chunk, as a multiple of the time that the chunk took
-LOOK_REST_TIMES = 10  # the same after a look at all windows
 
 
 @dataclass(slots=True)
@@ -121,14 +120,12 @@ class Collector:
         self._readers = readers
         self._confirmed_ms = confirmed_ms
         self._heard = HeardTime(wall_ms)
-        self._interval_s = interval_s
         self.shared_expiry: Callable[[], SharedExpiry | None] = lambda: None
         self._awaited_seeds = awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
-        self._changed = False  # since the last look
+        self._looks = ScanTimer(interval_s)
         self._look = Look()
-        self._look_at = self._rested_at = 0.0
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
@@ -144,7 +141,7 @@ class Collector:
         self.cutoff.committed(commit)
         watched = _watched(commit.state)
         if any(map(is_not, watched, self._seen)):
-            self._seen, self._changed = watched, True
+            self._seen, self._looks.is_requested = watched, True
             self._loop.wake()
 
     def status(self) -> CollectorStatus:
@@ -159,7 +156,7 @@ class Collector:
 
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
-        return self._changed or bool(self._collecting) or self.eraser.has_cells()
+        return self._looks.is_requested or bool(self._collecting) or self.eraser.has_cells()
 
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""
@@ -173,22 +170,16 @@ class Collector:
         except TallyringError:  # the writer is busy, or the file can't be read now
             self.eraser.abandon_pass()
             raise
-        return self._rest_s if more else self._next_look_at() - asyncio.get_running_loop().time()
-
-    def _next_look_at(self) -> float:
-        return self._rested_at if self._changed else self._look_at
+        return self._rest_s if more else self._looks.due_in_s()
 
     async def turn(self) -> bool:
         """Do everything that is due, and delete one chunk; returns whether there is more to do."""
         state = self._queue.state
-        now = asyncio.get_running_loop().time()
         if state.ring.was_removed(state.agent):
-            self._changed, self._look_at = False, now + self._interval_s
-            return False
+            with self._looks.scanning():
+                return False
         self._rest_s = REST_MIN_S
-        if now >= self._next_look_at():
-            self._changed = False
-            self._look_at = now + self._interval_s
+        if not self._looks.due_in_s():
             await self._set_marks(state)
             await self.eraser.advance()
         collected = await self._collect()
@@ -208,23 +199,21 @@ class Collector:
         """
         confirmed_ms, damaged = self._confirmed_ms(), frozenset(self._damaged)
         now_ms, promises = confirmed_ms or 0, state.caught_up and confirmed_ms is not None
-        loop = asyncio.get_running_loop()
-        began = loop.time()
         awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
         heard_ms = 0 if self._queue.is_revising else self._heard.at(state, now_ms)
-        self._look = due = await self._readers.read(
-            lambda snapshot: look(
-                snapshot,
-                state,
-                now_ms,
-                damaged,
-                promises=promises,
-                shared=shared,
-                awaits_seeds=awaits_seeds,
-                heard_ms=heard_ms,
+        with self._looks.scanning():
+            self._look = due = await self._readers.read(
+                lambda snapshot: look(
+                    snapshot,
+                    state,
+                    now_ms,
+                    damaged,
+                    promises=promises,
+                    shared=shared,
+                    awaits_seeds=awaits_seeds,
+                    heard_ms=heard_ms,
+                )
             )
-        )
-        self._rested_at = loop.time() + LOOK_REST_TIMES * (loop.time() - began)
         self._damaged -= due.mended
         self._collecting = list(due.collected)
         for marks in _parts(due.due_marks):
@@ -264,10 +253,9 @@ class Collector:
         keys = tuple(key for key in cells if key not in self._damaged)
         if not keys:
             return False
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        pace = Pace()
         changed = await self._change(DeleteCells(keys))
-        self._rest_s = max(self._rest_s, REST_TIMES * (loop.time() - began))
+        self._rest_s = max(self._rest_s, pace.due_s())
         self.counts.dropped += len(keys) if changed else 0
         logger.debug("cells_deleted", cells=len(keys))
         return changed

@@ -8,18 +8,19 @@ arrives during it, only the checkpoint is retried.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 
 import structlog
 
 from agent.errors import StoreError
 from agent.retention.waits import Waits
+from agent.store.pace import rest_after
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-REST_TIMES = 10  # the pause after an attempt, as a multiple of the time that it took
 DELAY_S = 10.0  # at most, while further erasures arrive: one rewrite serves them all
 RETRY_S = 10.0  # at least, after a failure
 COPIES = 2  # VACUUM writes the used pages to a temporary file, and again to the write-ahead log
@@ -63,7 +64,7 @@ class Vacuum:
             logger.warning("vacuum_failed", error=self.error)
             remedy = "check the write load, and the space for the data directory and SQLITE_TMPDIR"
             self._waits.note("rewrite", f"rewriting the database failed ({error})", remedy)
-        self._rested_at = loop.time() + max(rest_s, REST_TIMES * (loop.time() - began))
+        self._rested_at = loop.time() + max(rest_s, rest_after(loop.time() - began, math.inf))
 
     async def _attempt(self, purged: int) -> None:
         self._record_checkpoint(is_empty := await self._readers.truncate_wal())

@@ -8,7 +8,7 @@ import pytest
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
 from agent.store.job import Job
-from agent.store.pace import Pace, RequestRate, slowdown
+from agent.store.pace import Pace, RequestRate, ScanTimer, slowdown
 
 
 @pytest.mark.parametrize(
@@ -64,3 +64,27 @@ def test_live_replication_cannot_wait():
 def test_work_without_a_deadline_slows_down_with_the_request_rate(monkeypatch, per_s, times):
     monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: per_s)
     assert slowdown() == times
+
+
+@pytest.mark.parametrize(
+    ("scan_s", "requests_per_s", "is_requested", "due_in_s"),
+    [
+        (0.01, 0, False, 0.99),
+        (0.01, 0, True, 0.1),
+        (0.01, 300, True, 0.3),
+        (0.3, 0, False, 3.0),  # the interval does not shorten the rest
+        (60, 0, True, 5.0),
+    ],
+)
+def test_a_scan_rests_before_it_repeats(
+    monkeypatch, scan_s, requests_per_s, is_requested, due_in_s
+):
+    clock = SimpleNamespace(now_s=100.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr("agent.store.pace.time", clock)
+    monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _now_s: requests_per_s)
+    timer = ScanTimer(interval_s=1.0)
+    assert timer.due_in_s() == 0
+    with timer.scanning():
+        clock.now_s += scan_s
+        timer.is_requested = is_requested
+    assert timer.due_in_s() == pytest.approx(due_in_s)
