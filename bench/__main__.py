@@ -34,6 +34,7 @@ from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
 from bench.scale import DAILY, FULL, QUICK, Scale
+from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
 
@@ -46,6 +47,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "erasures": erasures,
     "peer": peer,
     "regions": regions,
+    "small-writes": small_writes,
     "footprint": footprint,
     "imports": imports,
     "catch-up": catch_up,
@@ -96,7 +98,7 @@ def main() -> int:
     )
     parser.add_argument("--regions", type=int, choices=(1, 3), default=1, help="game: default 1")
     parser.add_argument(
-        "--rate", type=int, metavar="RESULTS", help="game, background, finals: results per second"
+        "--rate", type=int, metavar="RESULTS", help="groups with a mix: results per second"
     )
     parser.add_argument(
         "--serial", action="store_true", help="game: only CPU per request, one at a time"

@@ -111,7 +111,7 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         agents = [*ring.agents.values()]
         for agent in agents:
             await workload.flushed(agent)
-        systems = [await _agents(agents), *([_service(baseline)] if baseline else [])]
+        systems = [await system_of(agents), *([_service(baseline)] if baseline else [])]
         turns = _Turns(systems, clients, scale, stack.enter_context(ExitStack()))
         if scale.rate is None and len(names) == 1:
             async for figure in turns.serial(agents[0], baseline):
@@ -130,7 +130,8 @@ def target_of(agent: LocalAgent) -> Target:
     return Target(agent.port, urlsplit(agent.redis_url).port or 0, key)
 
 
-async def _agents(agents: Sequence[LocalAgent]) -> System:
+async def system_of(agents: Sequence[LocalAgent]) -> System:
+    """Return the addresses and processes of some agents and their Valkeys."""
     valkey_pids = []
     for agent in agents:
         async with Redis.from_url(agent.redis_url) as redis:

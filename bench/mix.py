@@ -62,6 +62,7 @@ class Mix:
     results_per_s: float
     seconds: float
     stop_file: Path | None = None
+    has_reads: bool = True
 
 
 class Sample(NamedTuple):
@@ -188,7 +189,8 @@ class _Round:
 
     def run(self, began_s: float) -> None:
         """Send until the time is up, then wait for all responses and markers."""
-        mix, per_result = self._mix, sum(PER_RESULT.values())
+        mix = self._mix
+        per_result = sum(PER_RESULT.values()) if mix.has_reads else PER_RESULT[WRITE]
         planned_s = poll_s = began_s
         end_s = began_s + mix.seconds
         while planned_s < end_s or self._calls or any(each.unranked for each in self._regions):

@@ -17,7 +17,7 @@ class Scale:
     compare_with: Path | None = None  # a checkout of another version
     backlog: int | None = None  # catch-up: this many results, on this version alone
     regions: int = 1  # game
-    rate: int | None = None  # game, background, finals: this many results per second
+    rate: int | None = None  # groups with a mix: this many results per second
     serial: bool = False  # game: only the CPU time of requests that are sent one at a time
 
 
