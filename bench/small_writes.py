@@ -50,7 +50,7 @@ async def small_writes(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             one_us, _ = await turn(one, three, rate)
             load, aim = f"at {rate} results/s", RATIO_AIM if rate == ORDINARY_RATE else None
             name, baseline = f"CPU per result of three regions {load}", "one region"
-            yield Figure(name, "µs", (three_us,), aim, {baseline: (one_us,)}, aim and baseline)
+            yield Figure(name, "µs", (three_us,), aim, {baseline: (one_us,)}, baseline)
             copy_us = (three_us - one_us) / (len(REGIONS) - 1)
             yield Figure(f"CPU per result and further region {load}", "µs", (copy_us,))
             yield Figure(f"rank age of three regions {load}, p99", "ms", (age_ms,))

@@ -86,7 +86,7 @@ class ExchangeClient:
         peers, waits_for = self._peers, self._awaited(link)
         began_s, poke_s = asyncio.get_running_loop().time(), peers.config.gossip.poke_s
         request, reply = await self._ask_while_merging(link, 0 if waits_for else link.chunks)
-        link.batches_until = began_s + schedule.batching_s(request, reply, poke_s)
+        link.batches_until = began_s + schedule.batching_s(request, reply, poke_s, peers.me().agent)
         link.exchanges += 1
         view = peers.heard_reply(link, request, reply)
         await peers.check_reader(link.name, reply.cursor)

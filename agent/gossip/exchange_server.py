@@ -162,8 +162,8 @@ class ExchangeServer:
         if link is not None:
             now_s = asyncio.get_running_loop().time()
             link.reachable.set()
-            batching_s = schedule.batching_s(request, reply, peers.config.gossip.poke_s)
-            link.batches_until = now_s + schedule.CALLED_FACTOR * batching_s
+            poke_s = peers.config.gossip.poke_s
+            link.batches_until = now_s + schedule.batching_s(request, reply, poke_s, me.agent)
             if not exchange.is_probe(request):
                 link.succeeded(now_s, peers.now_ms())
             if reply.chunks:

@@ -17,10 +17,10 @@ PROBE_S = 0.8  # with jitter, less than a second
 PROBED_ERRORS = frozenset({"unreachable", "refused"})
 PARTIAL_FANOUT_STALEST = 1
 PARTIAL_FANOUT_RANDOM = 2
-BATCH_ROWS_PER_POKE, BATCH_POKES_MAX = 4, 4
-# The called agent waits longer, so that the caller stays the same. Concurrent exchanges in both
-# directions would carry each row twice.
-CALLED_FACTOR = 1.5
+BATCH_ROWS_PER_POKE, BATCH_POKES_MAX = 2, 6
+# Of two agents, the one with the later name waits longer, so that the other makes the calls.
+# Concurrent exchanges in both directions would carry each row twice.
+LATER_NAME_FACTOR = 1.5
 
 
 def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[Peer]:
@@ -40,8 +40,8 @@ def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[
     ]
 
 
-def batching_s(request: Request, reply: Reply, poke_s: float) -> float:
-    """How long after the start of an exchange its caller collects rows for the next one.
+def batching_s(request: Request, reply: Reply, poke_s: float, agent: str) -> float:
+    """How long after the start of an exchange one of its agents collects rows for the next.
 
     The fixed cost of an exchange exceeds that of dozens of rows, so the time grows with the rows
     that it carried. A backlog is never delayed.
@@ -49,6 +49,8 @@ def batching_s(request: Request, reply: Reply, poke_s: float) -> float:
     if not (reply.head and request.push is not None and request.push.head):
         return 0.0
     rows = sum(len(chunk.rows) for chunk in (request.push, *reply.chunks))
+    is_later = agent > min(request.sender.agent, reply.sender.agent)
+    poke_s *= LATER_NAME_FACTOR if is_later else 1
     return poke_s * min(BATCH_POKES_MAX, rows // BATCH_ROWS_PER_POKE)
 
 

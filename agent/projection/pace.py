@@ -11,7 +11,7 @@ from agent.config import ProjectionSection
 from agent.projection.conditional_writer import RENEWALS
 
 REST_TIMES, REST_MAX_S = 2.0, 0.25  # after a turn, a rest of so many times what it took
-REST_PER_COMMIT_S, BATCHING_MAX_S = 0.02, 0.1
+REST_PER_COMMIT_S, BATCHING_MAX_S = 0.05, 0.15
 READER_POLL_S = 0.02  # between reads of another agent's watermark, while a reader waits for it
 
 

@@ -151,9 +151,10 @@ class Projector:
 
     # --- called by the writer, the API and the scrubber ------------------------------------
 
-    def committed(self, _commit: Commit) -> None:
+    def committed(self, commit: Commit) -> None:
         """Project a commit soon. Called after each commit, on the event loop."""
-        self._pace.committed()
+        if commit.rows:
+            self._pace.committed()
         self.wake()
 
     def wake(self) -> None:

@@ -79,10 +79,19 @@ class Merge(_FromPeer):
         return self.chunk.rows
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What joining the rows reads."""
+        """What joining the rows reads.
+
+        The sender filtered by an older vector, so it relays most rows of third agents again. Those
+        are only compared with the stored cell.
+        """
         if self._is_duplicate(batch.state):
             return ReadSet()
-        return _reads_of(self.received, batch.incs, self.counters)
+        vv, rows = batch.state.vv, self.received
+        news = [row for row in rows if row.seq > vv.get(row.inc, 0)]
+        reads = _reads_of(news, batch.incs, self.counters)
+        if len(news) < len(rows):
+            reads.cells.update(row[:3] for row in rows)
+        return reads
 
     def _is_duplicate(self, state: State) -> bool:
         """Whether the cursor has passed this chunk: a backlog is both pushed and pulled.

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from agent.gossip import schedule
-from agent.replica.exchange import Chunk, Reply, Request
+from agent.replica.exchange import NO_BOOT, Chunk, Reply, Request, Sender
 from tests.integration.fixtures import gossip_rig
 from tests.waiting import eventually
 
@@ -21,9 +21,9 @@ def chunk(rows, *, head=True):
     ("pushed", "pulled", "pokes"),
     [
         (chunk(0), chunk(0), 0),
-        (chunk(3), chunk(0), 0),
-        (chunk(4), chunk(4), 2),
-        (chunk(0), chunk(500), 4),
+        (chunk(1), chunk(0), 0),
+        (chunk(4), chunk(4), 4),
+        (chunk(0), chunk(500), 6),
         (chunk(500, head=False), chunk(0), 0),
         (chunk(0), chunk(500, head=False), 0),
         (None, chunk(500), 0),
@@ -31,8 +31,12 @@ def chunk(rows, *, head=True):
     ],
 )
 def test_delay_grows_with_the_rows_and_spares_backlogs(pushed, pulled, pokes):
-    request = Request(None, b"", None, b"", None, pushed)
-    assert schedule.batching_s(request, Reply(None, b"", None, pulled, None, 0), 1.0) == pokes
+    for caller, called in ("ab", "ba"):
+        request = Request(Sender(caller, 1, 1, NO_BOOT), b"", None, b"", None, pushed)
+        reply = Reply(Sender(called, 2, 2, NO_BOOT), b"", None, pulled, None, 0)
+        # Whoever called last, b waits longer, so that the calls do not keep crossing.
+        assert schedule.batching_s(request, reply, 1.0, "a") == pokes
+        assert schedule.batching_s(request, reply, 1.0, "b") == 1.5 * pokes
 
 
 @pytest.fixture
