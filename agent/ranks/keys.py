@@ -262,15 +262,13 @@ def least_vv(one: Mapping[int, int], other: Mapping[int, int]) -> dict[int, int]
     return {inc: min(seq, other[inc]) for inc, seq in one.items() if inc in other}
 
 
-def least_as_of(
-    one: Mapping[str, Time | None], other: Mapping[str, Time | None]
-) -> dict[str, Time | None]:
-    """By region, the earlier of both times; None where one is not known."""
-    earlier: dict[str, Time | None] = {}
-    for region in sorted({*one, *other}):
-        first, second = one.get(region), other.get(region)
-        earlier[region] = None if first is None or second is None else min(first, second)
-    return earlier
+def least_as_of(*parts: Mapping[str, Time | None]) -> dict[str, Time | None]:
+    """By region, the earliest of all times; None where one is not known."""
+    earliest: dict[str, Time | None] = {}
+    for region in sorted(set[str]().union(*parts)):
+        known = [time for part in parts if (time := part.get(region)) is not None]
+        earliest[region] = min(known) if len(known) == len(parts) else None
+    return earliest
 
 
 def guard_in(fields: Fields) -> Guard:

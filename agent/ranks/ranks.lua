@@ -73,6 +73,22 @@ local function slice(set, first, last)
   return {set.shard, first, shared and rows[1] and count_better(set, rows[2]) or 0, rows}
 end
 
+-- The extra row above tells merge.py whether a tie extends beyond the slice.
+local function slice_around(set, count, above, below)
+  return slice(set, math.max(0, count - above - 1), count + below)
+end
+
+-- As slice_around, for a row that need not be in this set. Only a tie with it needs a search.
+local function slice_beside(set, composite, member, above, below)
+  local count = count_better(set, composite)
+  local part = slice_around(set, count, above, below)
+  if tonumber(part[4][2 * (count - part[2] + 1)] or '') == tonumber(composite) then
+    count = count_before(set, composite, member)
+    part = slice_around(set, count, above, below)
+  end
+  return count, part
+end
+
 -- Counts or reads around an anchor row. If the step has no score, the row is the member's own;
 -- otherwise its home shard has already been read and is skipped.
 local function anchored(kind, home, member, above, below, score, tie)
@@ -93,7 +109,12 @@ local function anchored(kind, home, member, above, below, score, tie)
         composite, composite_b = recode(score, tie, b, set.b), set.b
       end
       local count
-      if kind == 'better' or (shared and kind ~= 'around') then
+      if kind == 'around' and set ~= home then
+        count, parts[#parts + 1] = slice_beside(set, composite, member, above, below)
+      elseif kind == 'around' then
+        count = call(RANK, set.key, member)
+        parts[#parts + 1] = slice_around(set, count, above, below)
+      elseif kind == 'better' or shared then
         count = count_better(set, composite)
       elseif set == home then
         count = call(RANK, set.key, member)
@@ -101,10 +122,6 @@ local function anchored(kind, home, member, above, below, score, tie)
         count = count_before(set, composite, member)
       end
       ahead = ahead + count
-      if kind == 'around' then
-        -- The extra row above tells merge.py whether a tie extends beyond the slice.
-        parts[#parts + 1] = slice(set, math.max(0, count - above - 1), count + below)
-      end
     end
   end
   return {{stored, ahead, parts}}

@@ -26,6 +26,8 @@ from agent.ranks.sorted_sets import OwnShard, Reading, SortedSets, Step, Waterma
 from agent.shards import NO_SHARD, shard_of
 
 QUERIES_MAX = 256  # in one call, during which Redis serves no other client
+# With shards, Redis does much of the work. In short calls it does so while responses are sent.
+SHARDED_QUERIES_MAX = 32
 ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
 SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
 OFFSET_MAX = 10_000  # of a page on a sharded ring: each shard returns all rows up to there
@@ -113,7 +115,9 @@ class Ranks:
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
         self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
-        self._coalescer = Coalescer(self._answer, QUERIES_MAX)
+        self._coalescer = Coalescer(
+            self._answer, QUERIES_MAX if config.ring.shards == 1 else SHARDED_QUERIES_MAX
+        )
         self.batch_size = 1
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:

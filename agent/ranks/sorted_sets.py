@@ -260,9 +260,10 @@ class SortedSets:
             floors = {**self._floors, self.own: Progress.of(known) if known else None}
             reading = await self._fetch(self._client, placed, steps, shards, split)
             sets = reading.sets
-            stale = [each for each in shards if sets[each].progress.is_behind(floors.get(each))]
+            moved = [each for each in shards if sets[each].progress is not floors.get(each)]
+            stale = [each for each in moved if sets[each].progress.is_behind(floors.get(each))]
             if not stale:
-                for shard in shards:
+                for shard in moved:
                     if shard != self.own:
                         self._raise_floor(shard, sets[shard].progress)
                 return reading
@@ -338,13 +339,14 @@ class SortedSets:
         results: list[list[Any]],
         is_split: bool,
     ) -> Reading:
-        sets, total, as_of = {}, 0, None
+        sets, total, times = {}, 0, []
         for shard, head in heads:
             each = sets[shard] = shard_set_in(placed, self.owners[shard], *head)
             total += each.size
-            as_of = each.as_of if as_of is None else least_as_of(as_of, each.as_of)
+            times.append(each.as_of)
+        as_of = times[0] if len(times) == 1 else least_as_of(*times)
         lsn = 0 if self._own is None else sets[self.own].progress.lsn
-        return Reading(results, sets, placed.encoding, total, lsn, as_of or {}, is_split)
+        return Reading(results, sets, placed.encoding, total, lsn, as_of, is_split)
 
     async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""

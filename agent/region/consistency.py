@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import reduce
 from typing import Any, NamedTuple
 
 from agent.entry import rfc3339
@@ -47,7 +46,7 @@ def least_fresh(parts: Sequence[Freshness]) -> Freshness:
     """The freshness of an answer that is made of several."""
     if len(parts) == 1:
         return parts[0]
-    as_of = reduce(least_as_of, (part.as_of for part in parts))  # of one form: it sorts as time
+    as_of = least_as_of(*(part.as_of for part in parts))  # of one form: it sorts as time
     lags = [part.max_lag_ms for part in parts]
     behind = [lag for lag in lags if lag is not None]
     return Freshness(as_of, max(behind) if len(behind) == len(lags) else None)

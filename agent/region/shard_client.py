@@ -338,8 +338,11 @@ class Shards:
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send a request to a shard's URL. This machine's shards are called where they listen."""
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
-            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                auto_decompress=False,
+            )
         return self._session.request(
             method,
             URL(self._listening.get(url, url) + path, encoded=True),
