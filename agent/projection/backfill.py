@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 
 import structlog
 from redis.exceptions import OutOfMemoryError
@@ -15,6 +16,7 @@ from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
 from agent.projection.groups import index_updates
 from agent.projection.parts import Parts
+from agent.projection.projected import Projected
 from agent.projection.sliding import SlidingScan
 from agent.projection.window import Filling, Included, MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
@@ -27,7 +29,8 @@ SCAN_CELLS_MAX = 2_000  # read at a time, while the ones before are written
 SCAN_CHUNKS = 6  # in one slice: about 100 ms between two reads of the log
 COUNT_WINDOWS_MAX = 1_000  # in one slice, within COUNT_S
 COUNT_S = 0.05
-FILL_WINDOWS_MAX = 32  # small ones in one slice
+FILL_WINDOWS_MAX = 32  # filled one after the other in one slice
+SMALL_MEMBERS_MAX, SMALL_WINDOWS_MAX = 100, 256  # windows that share a read and a change
 FILL_MEMBERS_MAX = 1_000  # of one script call: stalls Redis for 2 to 3 ms
 
 
@@ -63,12 +66,13 @@ class Backfill:
                 return True
         # Small windows are counted, filled and swapped in one slice. Otherwise the new windows that
         # each read of the log can bring would keep a rebuild from ending.
-        members = 0
-        for filled in range(FILL_WINDOWS_MAX):
+        small = await self._fill_small()
+        members, has_more = 0, small > 0 and any(rebuild_queue.small(SMALL_MEMBERS_MAX))
+        for filled in range(1 if has_more else FILL_WINDOWS_MAX):
             filling = rebuild_queue.next_filling()
             if filling is None:
                 if not self._writer.holding:
-                    return filled > 0
+                    return small + filled > 0
                 await self._swap([each for each in rebuild_queue.fillings() if each.ready])
                 break
             try:
@@ -81,17 +85,51 @@ class Backfill:
                 break
         return True
 
+    async def _fill_small(self) -> int:
+        """Fill small windows with one read and one change; returns how many.
+
+        On a busy agent each read waits for a thread, so thousands of them would take minutes.
+        """
+        fillings = [*islice(self.windows.rebuild_queue.small(SMALL_MEMBERS_MAX), SMALL_WINDOWS_MAX)]
+        if not fillings:
+            return 0
+        chunks = await self._parts.read(_first_chunks, placed=[each.placed for each in fillings])
+        change, added, pairs = Change(), list[Filling](), list[bytes]()
+        for filling, (chunk, _) in zip(fillings, chunks, strict=False):
+            if not change.full:
+                self._add(filling, chunk.scores_and_members, chunk.indexed, chunk.counters, change)
+                pairs += chunk.scores_and_members * _copies(filling)
+                added.append(filling)
+        try:
+            if change:
+                await self._parts.memory.require_room(pairs)
+                await self._writer.write(change)
+        except OutOfMemoryError:
+            return 0  # filling them one by one finds those that have no room
+        for filling, (chunk, is_whole) in zip(added, chunks, strict=False):
+            self._written(filling, chunk.scores_and_members, chunk.indexed)
+            self._counts.clamped += chunk.clamped
+            filling.after = chunk.last or b""
+            if is_whole:
+                filling.end_scan()
+        if not self._writer.holding and (complete := [*filter(self._is_complete, added)]):
+            await self._swap(complete)
+        return len(added)
+
     async def _go_on(self, filling: Filling) -> bool:
         """Fill the next part of a window; returns whether the window is complete."""
         if not filling.scanned:
             await self._scan(filling)
         elif filling.strings_cursor is not None:
             await self._drop_strings(filling, filling.strings_cursor)
-        too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
-        is_complete = filling.ready and not too_narrow
+        is_complete = self._is_complete(filling)
         if is_complete and not self._writer.holding:
             await self._swap([filling])
         return is_complete
+
+    def _is_complete(self, filling: Filling) -> bool:
+        too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
+        return filling.ready and not too_narrow
 
     async def _leave_out(self, filling: Filling) -> None:
         """Delete a partly filled window for which Redis has no room; it is filled again later.
@@ -138,8 +176,7 @@ class Backfill:
         chunk = await self._writer.keep(partial(self._read, filling, filling.after))
         for left in range(SCAN_CHUNKS, 0, -1):
             if chunk.last is None:
-                filling.scanned = True
-                filling.strings_cursor = 0 if filling.counts else None
+                filling.end_scan()
                 return
             if left == 1:
                 await self._put(filling, chunk)
@@ -161,27 +198,40 @@ class Backfill:
     async def _put(self, filling: Filling, chunk: Members) -> None:
         assert chunk.last is not None
         pairs, size = chunk.scores_and_members, 2 * FILL_MEMBERS_MAX
-        strings, groupings = chunk.counters, len(filling.placed.definition.groups or ())
-        window = self._window_of(filling)
+        strings = chunk.counters
         for start in range(0, max(len(pairs), len(strings), 2 * len(chunk.indexed)), size):
             part = pairs[start : start + size]
             indexed = chunk.indexed[start // 2 : (start + size) // 2]
             if not filling.in_place or self._parts.memory.evicts:
-                await self._parts.memory.require_room(part * (1 + groupings))
+                await self._parts.memory.require_room(part * _copies(filling))
             change = Change()
-            self.windows.index(window, filling.key, index_updates(window.placed, indexed), change)
-            if part:
-                self.windows.set_scores(window, filling.key, part, change)
-            names_and_values = iter(strings[start : start + size])
-            for name, value in zip(names_and_values, names_and_values, strict=True):
-                if not self.windows.policy.erased.closed(name):
-                    change.put(self._writer.client.keys.counter(name), value)
+            self._add(filling, part, indexed, strings[start : start + size], change)
             await self._writer.write(change)
-            filling.filled = filling.filled or bool(part or indexed)
-            filling.members += len(part) // 2
-            self._counts.refilled += len(part) // 2
+            self._written(filling, part, indexed)
         self._counts.clamped += chunk.clamped
         filling.after = chunk.last
+
+    def _add(
+        self,
+        filling: Filling,
+        pairs: list[bytes],
+        indexed: Sequence[Projected],
+        strings: list[bytes],
+        change: Change,
+    ) -> None:
+        """Add the steps that write members to a window's new key; see `Members` for the parts."""
+        window = self._window_of(filling)
+        self.windows.index(window, filling.key, index_updates(window.placed, indexed), change)
+        if pairs:
+            self.windows.set_scores(window, filling.key, pairs, change)
+        for name, value in zip(strings[::2], strings[1::2], strict=True):
+            if not self.windows.policy.erased.closed(name):
+                change.put(self._writer.client.keys.counter(name), value)
+
+    def _written(self, filling: Filling, pairs: list[bytes], indexed: Sequence[Projected]) -> None:
+        filling.filled = filling.filled or bool(pairs or indexed)
+        filling.members += len(pairs) // 2
+        self._counts.refilled += len(pairs) // 2
 
     async def _drop_strings(self, filling: Filling, cursor: int) -> None:
         """Delete strings of counters that belong to an old generation."""
@@ -283,6 +333,26 @@ def _counts_of(snapshot: SqliteSnapshot, placed: list[BoardWindow]) -> list[int]
         if time.monotonic() - began_s >= COUNT_S:
             break
     return counts
+
+
+def _copies(filling: Filling) -> int:
+    """How often Redis stores each member of a window: once more for each grouping."""
+    return 1 + len(filling.placed.definition.groups or ())
+
+
+def _first_chunks(
+    snapshot: SqliteSnapshot, placed: list[BoardWindow]
+) -> list[tuple[Members, bool]]:
+    """The first members of the first windows, up to FILL_MEMBERS_MAX, and whether they are all."""
+    chunks, members = list[tuple[Members, bool]](), 0
+    for each in placed:
+        chunk = read_members(snapshot, each, b"", min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX))
+        is_whole = chunk.last is None or read_members(snapshot, each, chunk.last, 1).last is None
+        chunks.append((chunk, is_whole))
+        members += max(len(chunk.scores_and_members) // 2, len(chunk.indexed))
+        if members >= FILL_MEMBERS_MAX:
+            break
+    return chunks
 
 
 def _counted(snapshot: SqliteSnapshot, filling: Filling, names: list[bytes]) -> frozenset[bytes]:

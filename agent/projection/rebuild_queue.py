@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
+from collections.abc import Iterator
 from itertools import islice
 
 from agent.projection.memory import Memory
@@ -79,6 +80,13 @@ class RebuildQueue:
         while self._uncounted and self._uncounted[0].total is not None:
             self._uncounted.popleft()
         return list(islice(self._uncounted, limit))
+
+    def small(self, members_max: int) -> Iterator[Filling]:
+        """The backfills that have not begun, of windows with at most so many members."""
+        for each in self._fillings:
+            is_small = each.total is not None and each.total <= members_max
+            if is_small and not each.after and not each.scanned and self._can_go_on(each):
+                yield each
 
     def next_filling(self) -> Filling | None:
         """The backfill that goes on next; None where all are ready or wait for memory.

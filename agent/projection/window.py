@@ -78,6 +78,10 @@ class Filling:
     members: int = 0
     total: int | None = None
 
+    def end_scan(self) -> None:
+        """Note that every member is written."""
+        self.scanned, self.strings_cursor = True, 0 if self.counts else None
+
     @property
     def counts(self) -> bool:
         """Whether the window is that of the counters, whose values are strings as well."""

@@ -201,15 +201,15 @@ async def test_a_ban_that_empties_what_is_being_filled(
 ) -> None:
     agent.define("points", rule="sum")
     agent.add("points", {"cheat": 1})
-    scan = Backfill._scan
+    written = Backfill._written
 
-    async def watched(one: Backfill, filling: Any) -> None:
-        await scan(one, filling)
+    def watched(one: Backfill, filling: Any, *parts: Any) -> None:
+        written(one, filling, *parts)
         if filling.id[0] == "points":
             assert filling.filled
             agent.ban("cheat")
 
-    monkeypatch.setattr(Backfill, "_scan", watched)
+    monkeypatch.setattr(Backfill, "_written", watched)
     async with agent.projecting():
         await agent.serving({})
         agent.lift("cheat")

@@ -14,10 +14,12 @@ from agent.boards.windows.spec import WindowSpec
 from agent.projection import backfill
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.rebuild_requests import REBUILDS_MAX, Rebuilds, RebuildState
+from agent.projection.status import Phase
 from agent.ranks import scripts
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Guard
 from agent.ranks.scripts import Change
+from agent.store.readers import Readers
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
 from tests.waiting import eventually
 
@@ -204,3 +206,22 @@ async def test_windows_that_are_computed_without_end_hold_up_no_rebuild(
             await ended(agent, agent.projector.rebuild(["points"]))
         finally:
             over.set()
+
+
+async def test_small_windows_share_the_reads_and_writes_of_a_rebuild(agent, monkeypatch):
+    boards = [f"b{number}" for number in range(100)]
+    for number, board in enumerate(boards):
+        agent.define(board, rule="sum", windows=WINDOWS)
+        agent.add(board, {"ann": number + 1, "bo": 1_000})
+    reads, read = [], Readers.read
+
+    def counted(readers, function):
+        reads.append(function)
+        return read(readers, function)
+
+    monkeypatch.setattr(Readers, "read", counted)
+    async with agent.projecting():
+        await agent.in_phase(Phase.FOLLOWING)
+        assert len(reads) + agent.projector.status().counts.batches < len(boards)
+        for number, board in enumerate(boards):
+            assert await agent.scores(board, "week") == {"ann": number + 1, "bo": 1_000}
