@@ -48,7 +48,9 @@ KEYS_MAX = 200_000  # stored before the first round, one per player
 FIRST_RATE = 450  # results per second, divided by the number of regions
 SEARCH_ROUNDS, ROUNDS, SERIAL_ROUNDS = 12, 3, 7
 WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.35  # in multiples of `Scale.seconds`
-RATE_AIM, MEDIAN_AIM = Aim(0.6), Aim(2, at_least=False)
+SUSTAINED_TURN = 150  # five minutes by default, which span several flushes
+LOWER, RATE_MIN = 0.85, 10  # the step after a sustained round that misses, and the last rate
+RATE_AIM, MEDIAN_AIM = Aim(0.8), Aim(2, at_least=False)
 CPU_AIMS = {RANK: Aim(1.7, at_least=False), WRITE: Aim(1.5, at_least=False)}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
@@ -196,15 +198,12 @@ class _Turns:
         yield self._figure("CPU per write, with the next flush or checkpoint", "µs", costs_us)
 
     async def search(self) -> AsyncIterator[Figure]:
-        """Find each system's highest rate, then compare latencies at half of the last one's."""
+        """Find each system's highest rate in short rounds, and confirm it in long ones."""
         searches = [RateSearch(FIRST_RATE // self.scale.regions) for _ in self.systems]
         for _ in range(SEARCH_ROUNDS):
             for system, search in zip(self.systems, searches, strict=True):
                 search.record((await self._play(system, search.rate)).played.holds)
         highest = [search.highest for search in searches]
-        name = f"highest rate within the limits, {self.scale.mix_population:,} players"
-        name += f", {self.scale.regions} regions" if self.scale.regions > 1 else ", 1 region"
-        yield self._figure(name, "results/s", [[rate] for rate in highest], RATE_AIM)
         if not all(highest):
             raise LoadError("no rate was within the limits; is the machine busy?")
         near_limit = [
@@ -218,8 +217,25 @@ class _Turns:
         if self.systems[0].serial:
             for figure in _unit_costs(self.systems[0], near_limit[0]):
                 yield figure
-        for figure in await self.at_rate(highest[-1] // 2):
+        for figure in await self.sustained(highest):
             yield figure
+
+    async def sustained(self, rates: Sequence[int]) -> list[Figure]:
+        """Lower each system's rate until it holds for a long round, and measure that round."""
+        rounds = []
+        for system, rate in zip(self.systems, rates, strict=True):
+            while not (await self._play(system, rate, is_long=True)).played.holds:
+                if (rate := round(rate * LOWER)) < RATE_MIN:
+                    raise LoadError("no rate held for a long round; is the machine busy?")
+            rounds.append(system.rounds[-1])
+        name = f"highest rate that holds for {SUSTAINED_TURN * self.scale.seconds:g} s"
+        name += f", {self.scale.mix_population:,} players"
+        name += f", {self.scale.regions} regions" if self.scale.regions > 1 else ", 1 region"
+        figures = [self._figure(name, "results/s", [[each.rate] for each in rounds], RATE_AIM)]
+        for kind in P99_LIMITS_MS:
+            p99 = [[each.played.latency_ms(kind, 0.99)] for each in rounds]
+            figures.append(self._figure(f"{kind} at that rate, p99", "ms", p99))
+        return [*figures, *await self.at_rate(rounds[-1].rate // 2)]
 
     async def at_rate(self, rate: int) -> list[Figure]:
         """Measure latencies and CPU time at one rate."""
@@ -237,9 +253,10 @@ class _Turns:
         name = f"CPU per result and its reads at {rate} results/s"
         return [*figures, self._figure(name, "µs", costs_us)]
 
-    async def _play(self, system: System, rate: int) -> Round:
-        warm_up_s, seconds = WARM_UP * self.scale.seconds, TURN * self.scale.seconds
-        mix = Mix(system.targets, self.scale.mix_population, rate, warm_up_s + seconds)
+    async def _play(self, system: System, rate: int, *, is_long: bool = False) -> Round:
+        warm_up_s = 0.0 if is_long else WARM_UP * self.scale.seconds
+        seconds = warm_up_s + (SUSTAINED_TURN if is_long else TURN) * self.scale.seconds
+        mix = Mix(system.targets, self.scale.mix_population, rate, seconds, gives_up=is_long)
         self._switch_to(system)
         before = system.cpu_us()
         played = await self.clients.run(play, mix)

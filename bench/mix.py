@@ -11,7 +11,7 @@ import gc
 import socket
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from math import inf
@@ -55,6 +55,7 @@ class Mix:
     """One round. Player n writes and reads in region n modulo the number of targets.
 
     stop_file: the round ends early when this file exists.
+    gives_up: it also ends once so many requests were slow that it cannot hold.
     """
 
     targets: tuple[Target, ...]
@@ -63,6 +64,12 @@ class Mix:
     seconds: float
     stop_file: Path | None = None
     has_reads: bool = True
+    gives_up: bool = False
+
+    def is_lost(self, slow: Mapping[str, int]) -> bool:
+        """Whether requests over their limit, by kind, exceed 1% of those of the whole round."""
+        results = self.seconds * self.results_per_s
+        return any(count > results * PER_RESULT[kind] / 100 for kind, count in slow.items())
 
 
 class Sample(NamedTuple):
@@ -185,6 +192,7 @@ class _Round:
         self._calls: dict[socket.socket, _Call] = {}
         self._polls: dict[socket.socket, _Region] = {}
         self._marker_s = 0.0
+        self._slow = dict.fromkeys(PER_RESULT, 0)
         self.samples: dict[str, list[Sample]] = {kind: [] for kind in P99_LIMITS_MS}
 
     def run(self, began_s: float) -> None:
@@ -201,7 +209,8 @@ class _Round:
             if poll_s <= now_s:
                 poll_s = now_s + POLL_S
                 self._poll()
-                if self._abandon_backlog(now_s) or (mix.stop_file and mix.stop_file.exists()):
+                is_over = self._abandon_backlog(now_s) or (mix.gives_up and mix.is_lost(self._slow))
+                if is_over or (mix.stop_file and mix.stop_file.exists()):
                     end_s = min(end_s, now_s)
                 if now_s > end_s + DRAIN_S_MAX:
                     raise LoadError(f"responses or ranks are missing after {DRAIN_S_MAX:.0f} s")
@@ -245,6 +254,7 @@ class _Round:
         now_s, succeeded = time.monotonic(), call.response.startswith(b"HTTP/1.1 200")
         latency_s = now_s - call.planned_s if succeeded else inf
         self.samples[call.kind].append(Sample(call.planned_s, latency_s))
+        self._slow[call.kind] += latency_s * 1_000 > P99_LIMITS_MS[call.kind]
         if call.marker and succeeded:
             for region in self._regions:
                 region.unranked[call.marker] = now_s

@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match peer footprint readers | python -m bench.unit_costs
+python -m bench --json game match small-writes footprint readers | python -m bench.unit_costs
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ import sys
 
 from bench.game import READ_COST, RESULT_COST
 from bench.readers import READER_COST
+from bench.small_writes import COPY_COST
 from cluster.sizing import COSTS_FILE
 
 FIGURES = {
     "result_us": RESULT_COST,
     "flush_us": "CPU per batched result, flush process",
-    "merge_us": "CPU per keyed result at the receiving peer",
+    "merge_us": COPY_COST,
     "written_bytes": "disk writes per batched result",
     "agent_mib": "peak memory of the main process",
     "rank_bytes": "Redis memory per score",

@@ -97,3 +97,11 @@ def test_a_round_holds_within_the_p99_limits_and_without_failures(kind, latencie
     samples[kind] += [mix.Sample(0, latency_s) for latency_s in latencies_s]
     assert mix.Played(samples).holds is holds
     assert mix.Played(samples).between(1).holds
+
+
+@pytest.mark.parametrize(
+    ("kind", "slow", "is_lost"),
+    [(mix.RANK, 525, False), (mix.RANK, 526, True), (mix.WRITE, 76, True)],
+)
+def test_a_long_round_is_lost_once_a_hundredth_of_its_requests_were_slow(kind, slow, is_lost):
+    assert mix.Mix((), 1, results_per_s=100, seconds=300).is_lost({kind: slow}) is is_lost
