@@ -217,7 +217,8 @@ class _Turns:
         if self.systems[0].serial:
             for figure in _unit_costs(self.systems[0], near_limit[0]):
                 yield figure
-        for figure in await self.sustained(highest):
+        # The short rounds come first, because a system resumes slowly after a long suspension.
+        for figure in (*await self.at_rate(highest[-1] // 2), *await self.sustained(highest)):
             yield figure
 
     async def sustained(self, rates: Sequence[int]) -> list[Figure]:
@@ -235,7 +236,7 @@ class _Turns:
         for kind in P99_LIMITS_MS:
             p99 = [[each.played.latency_ms(kind, 0.99)] for each in rounds]
             figures.append(self._figure(f"{kind} at that rate, p99", "ms", p99))
-        return [*figures, *await self.at_rate(rounds[-1].rate // 2)]
+        return figures
 
     async def at_rate(self, rate: int) -> list[Figure]:
         """Measure latencies and CPU time at one rate."""
