@@ -56,14 +56,14 @@ def test_storage_covers_retention_boards_and_final_standings():
 def test_final_standings_are_on_the_machine_of_shard_0():
     one = size_of(Workload(1_000_000), measured_costs())
     assert (one.machines, one.shard_0_disk_bytes, one.other_disk_bytes) == (1, one.disk_bytes, 0)
-    three = size_of(Workload(25_000_000), measured_costs())
-    assert (three.shards, three.machines - three.reader_machines) == (16, 3)
-    six_shards = (three.disk_bytes - three.finals_bytes) * 6 / 16
-    assert three.other_disk_bytes == pytest.approx(six_shards)
-    assert three.shard_0_disk_bytes == pytest.approx(six_shards + three.finals_bytes)
+    five = size_of(Workload(25_000_000), measured_costs())
+    assert (five.shards, five.machines - five.reader_machines) == (32, 5)
+    seven_shards = (five.disk_bytes - five.finals_bytes) * 7 / 32
+    assert five.other_disk_bytes == pytest.approx(seven_shards)
+    assert five.shard_0_disk_bytes == pytest.approx(seven_shards + five.finals_bytes)
     output = CliRunner().invoke(size, ["--players", "25M"]).output
     assert "machines that run shard 0" in output
-    assert gigabytes(three.shard_0_disk_bytes) in output
+    assert gigabytes(five.shard_0_disk_bytes) in output
 
 
 def test_groupings_add_memory_disk_and_redis_cpu():
