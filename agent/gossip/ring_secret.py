@@ -30,7 +30,6 @@ def name_of_secret(secret: bytes) -> str:
 
 
 @lru_cache(256)  # both ends need it for every call between shards
-@lru_cache(256)
 def shard_token(secret: bytes, region: str, ring: str) -> str:
     """By which a shard knows requests of the region's others that are meant for it.
 
