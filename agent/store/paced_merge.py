@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 
+from agent.crdt.cell import Row
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.store.commit_queue import CommitQueue
@@ -34,12 +36,21 @@ async def commit_merge(queue: CommitQueue, merge: Merge, *, can_wait: bool = Fal
     while len(rows) > SLICE_ROWS and is_busy() and time.monotonic() < end_s:
         if _was_read(queue, merge):
             break
-        first = replace(chunk, to=chunk.start, head=False, rows=rows[:SLICE_ROWS], times=None)
+        end = _slice_end(rows)
+        first = replace(chunk, to=chunk.start, head=False, rows=rows[:end], times=None)
         if not await _joined(queue, replace(merge, chunk=first)):
             return False
-        rows = rows[SLICE_ROWS:]
+        rows = rows[end:]
         await pace.rest()
     return await _joined(queue, replace(merge, chunk=replace(chunk, rows=rows)))
+
+
+def _slice_end(rows: Sequence[Row]) -> int:
+    """Where the next slice ends: never between the cells that one entry has in several windows."""
+    end = SLICE_ROWS
+    while end < len(rows) and rows[end][1:3] == rows[end - 1][1:3]:
+        end += 1
+    return end
 
 
 def _was_read(queue: CommitQueue, merge: Merge) -> bool:
