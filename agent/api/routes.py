@@ -96,6 +96,7 @@ from agent.service import (
     profiles,
     ranks,
     results,
+    rewind,
     score_rank,
     windows,
 )
@@ -479,6 +480,30 @@ _CORRECTIONS = (
         adapter=with_data,
         query=(DRY_RUN,),
         codes=("unknown_board", *CLOSED_CODES),
+    ),
+    Route(
+        "GET",
+        "/v1/boards/{board}/cells",
+        rewind.list_cells,
+        query=(WINDOW, NAME_CURSOR, SHARD),
+        codes=("unknown_board", "unknown_window", "feature_unsupported"),
+    ),
+    Route(
+        "POST",
+        "/v1/boards/{board}/rewind",
+        rewind.rewind_scores,
+        body="batch",
+        body_bytes_max=BATCH_BYTES_MAX,
+        query=(WINDOW, SHARD, DRY_RUN),
+        codes=(
+            "unknown_board",
+            "unknown_window",
+            "window_closed",
+            "board_conflict",
+            "out_of_range",
+            "feature_unsupported",
+            *CLOSED_CODES,
+        ),
     ),
 )
 

@@ -17,6 +17,7 @@ by key, and of two acceptances of one correction the earlier one wins.
 from __future__ import annotations
 
 from base64 import b85decode, b85encode
+from collections.abc import Iterable
 from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple, TypeAlias
@@ -24,7 +25,7 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.crdt.cell import Value
-from agent.crdt.slot import Kind, slot_of_one
+from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_one
 from agent.limits import BODY_BYTES_MAX, INT64_MAX
 
 ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
@@ -111,6 +112,15 @@ class Adjustment(NamedTuple):
         if baseline is not None:  # as ASCII, which version 0.2 can rewrite as part of the reason
             tail += _BEFORE_BASELINE + b85encode(msgspec.msgpack.encode(baseline))
         return (int(self.is_correction), at_ms, key + b"\0" + numbers + tail)
+
+
+def baseline_of(cells: Iterable[tuple[bytes, Value]]) -> Baseline:
+    """The counters among one member's cells."""
+    counters: dict[int, list[int]] = {}
+    for slot, value in cells:
+        if slot[0] in COUNTER_KINDS and len(slot) == 9:
+            counters.setdefault(incarnation_of(slot), [0, 0])[slot[0] == Kind.DOWN] = value[0]
+    return tuple((inc, up, down) for inc, (up, down) in sorted(counters.items()) if up or down)
 
 
 def adjustment_in(value: Value | None) -> Adjustment | None:

@@ -23,6 +23,7 @@ from agent.crdt.adjustment import (
     REMOVALS_MARKER,
     Action,
     Adjustment,
+    Baseline,
     adjustment_in,
 )
 from agent.crdt.cell import Key, MemberKey, Value
@@ -74,7 +75,7 @@ class Correct(Operation):
         if at_ms is None:
             at_ms = max(_next_ms(batch, board, owner) for owner in owners.values())
         action, score = Action.REMOVED if target is None else Action.SET, target or 0
-        by = "" if batch.state.ring.agents_lacking(AUTHORS) else self.by[:AUTHOR_CHARACTERS_MAX]
+        by = author(batch.state, self.by)
         correction = Adjustment(
             action, at_ms, score, 0, at_ms, self.key, batch.now_ms, self.reason, by
         )
@@ -118,6 +119,11 @@ class Correct(Operation):
         if not routes:
             raise OutOfRange("window_closed", "no window is open at this time", field="at")
         return routes
+
+
+def author(state: State, token_name: str) -> str:
+    """The name to record in a correction; empty until every agent can read it."""
+    return "" if state.ring.agents_lacking(AUTHORS) else token_name[:AUTHOR_CHARACTERS_MAX]
 
 
 def _starts_in_grace(board: Board, now_ms: int, at_ms: int) -> Iterator[int]:
@@ -181,9 +187,16 @@ def _with_offset(
     if abs(offset) > OFFSET_MAX:
         raise OutOfRange("out_of_range", "the current total is too large to correct", field="score")
     correction = correction._replace(offset=offset)
-    if DISCOUNTS_MARKER not in board.cells and batch.state.ring.agents_lacking(DISCOUNTS):
-        return correction  # older agents cannot read a baseline
-    recorded = correction._replace(baseline=join.counters_seen(owner))
+    return with_baseline(batch.state, board, correction, join.counters_seen(owner))
+
+
+def with_baseline(
+    state: State, board: Board, correction: Adjustment, baseline: Baseline
+) -> Adjustment:
+    """Record the counters that a correction cancels, if they fit and every agent can read them."""
+    if DISCOUNTS_MARKER not in board.cells and state.ring.agents_lacking(DISCOUNTS):
+        return correction
+    recorded = correction._replace(baseline=baseline)
     # Version 0.2 rewrites each of the two separators as a three-byte replacement character.
     return recorded if len(recorded.pack()[2]) + 4 <= BODY_BYTES_MAX else correction
 

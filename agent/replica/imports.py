@@ -9,7 +9,7 @@ from itertools import product
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Group, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
-from agent.crdt import body, hybrid_clock
+from agent.crdt import body
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
     IMPORT_DATA_BYTES_MAX,
@@ -167,11 +167,8 @@ class ImportScores(_Import):
         if data:  # a correction has none, but an equal entry that follows it does
             known = adjustment_in(batch.value((*owner, OVERLAY_SLOT)))
             assert known is not None
-            if board.scoring.register is Kind.LATEST:
-                value = (hybrid_clock.of_ms(known.at_ms), known.score, data)
-            else:
-                sign = -1 if board.scoring.settings.low else 1
-                value = (sign * known.score, -known.at_ms, data)
+            assert isinstance(board.scoring, Register)
+            value = board.scoring.value_for(Standing(known.score, known.at_ms, data))
             batch.write((*owner, known.since_slot), value)
 
 

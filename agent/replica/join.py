@@ -6,7 +6,6 @@ key that was counted twice, and the windows that a retraction belongs to.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -17,7 +16,7 @@ from agent.boards.rules.base import read_results
 from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import compensation, discount, hybrid_clock, hyperloglog, idempotency_record, result
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, Baseline
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Baseline, baseline_of
 from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.compensation import Counted
 from agent.crdt.idempotency_record import space_of
@@ -203,11 +202,7 @@ class Join:
 
     def counters_seen(self, owner: MemberKey) -> Baseline:
         """A member's `+` and `-` values per incarnation."""
-        counters = defaultdict[int, list[int]](lambda: [0, 0])
-        for slot, value in self._slots(owner):
-            if len(slot) == 9:
-                counters[incarnation_of(slot)][slot[0] == Kind.DOWN] = value[0]
-        return tuple((inc, up, down) for inc, (up, down) in sorted(counters.items()) if up or down)
+        return baseline_of(self._slots(owner))
 
     def _with_best_result(self, row: Row, *, retracted: bool) -> Total | None:
         """The total with a new `best_of` result. The member's other results are read once."""

@@ -86,7 +86,19 @@ class Imported:
             self.closed[window] = self.closed.get(window, 0) + rows
 
 
-Answer: TypeAlias = Written | Corrected | Discounted | Imported | bool | Merged | Refused
+@dataclass(frozen=True, slots=True)
+class Rewound:
+    """Answer to Rewind.
+
+    counts: the number of members per outcome.
+    changes: each member whose standing changed, with its standing before and after.
+    """
+
+    counts: Mapping[str, int]
+    changes: Sequence[tuple[bytes, Standing | None, Standing | None]]
+
+
+Answer: TypeAlias = Written | Corrected | Discounted | Imported | Rewound | bool | Merged | Refused
 """A bool: whether anything changed."""
 
 

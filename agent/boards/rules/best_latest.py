@@ -56,6 +56,10 @@ class Register(ScoringRule):
         """The value that an entry writes into its cell; the greater one stands there."""
         raise NotImplementedError
 
+    def value_for(self, standing: Standing) -> Value:
+        """The value of a dated entry that gives this standing; the inverse of `standing_in`."""
+        raise NotImplementedError
+
     def count_entry(self, counting: Counting, place: int, entry: Entry) -> dict[str, int]:
         """Join the entry's score to the register of its member."""
         effect, member = counting.effect, name_bytes(entry.member)
@@ -187,6 +191,11 @@ class Best(Register):
         at_ms = counting.writer.now_ms if at_ms is None else at_ms
         return (-score if self.settings.low else score, -at_ms, data)
 
+    def value_for(self, standing: Standing) -> Value:
+        """The value of a score that was first reached at that time."""
+        score, reached_ms, data = standing
+        return (-score if self.settings.low else score, -reached_ms, data)
+
     def standing_in(self, value: Value) -> Standing:
         """The best score, and when it was first reached."""
         major, minor, data = value
@@ -228,6 +237,10 @@ class Latest(Register):
         # Above what it has seen, even a stamp from the future that did not move the clock.
         stamp = hlc if current is None else max(hlc, min(current[0] + 1, hybrid_clock.LATEST))
         return (stamp, score, data)
+
+    def value_for(self, standing: Standing) -> Value:
+        """The value of a score with a time of its own."""
+        return (hybrid_clock.of_ms(standing.reached_ms), standing.score, standing.data)
 
     def standing_in(self, value: Value) -> Standing:
         """The newest score, and its time."""

@@ -141,6 +141,11 @@ async def use_scores(call):
     batch = {"reads": [CUP | {"member": FAR}]}
     assert (await call("show_several", batch=batch)).reads[0].rank == 1
     assert (await call.run(RESTRICTED, "show_several", batch=batch)).reads[0].code == "forbidden"
+    page = msgspec.to_builtins(await call("list_cells", **CUP, shard=0))
+    changed = [{"member": FAR, "start": [], "end": page["members"][0]["cells"]}]
+    batch = {"space": page["space"], "from_ms": 0, "to_ms": page["read_ms"], "members": changed}
+    rewound = await call("rewind_scores", **CUP, shard=0, batch=batch, dry_run=True)
+    assert (rewound.counts.removed, rewound.largest[0].previous) == (1, 9)
 
 
 async def use_actors_and_results(call):

@@ -50,6 +50,12 @@ BODIES = {
     "set_score": {"score": 1, "reason": "test"},
     "import_scores": {"entries": [{"member": "ann", "score": 1}]},
     "import_results": {"entries": [{"member": "ann", "score": 1, "at": 1}]},
+    "rewind_scores": {
+        "space": "",
+        "from_ms": 1,
+        "to_ms": 2,
+        "members": [{"member": "ann", "start": [], "end": []}],
+    },
     "put_ban": {"until": 1},
     "put_ban_everywhere": {"until": 1},
     "set_agent_url": {"url": "http://127.0.0.1:1"},

@@ -1,0 +1,209 @@
+"""Decides the correction that removes an interval from one member's score in one window. Pure.
+
+It takes the member's cells at the start of the interval, at its end, and now. The correction is
+the one that an agent would have written at the end to restore the score of the start. It depends on
+the two states and not on later entries, so every region writes the same one, and later entries
+count as they do after any correction.
+
+docs/guides/corrections.md has the table of outcomes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Literal, NamedTuple, TypeAlias
+
+from agent.boards.rules.base import ScoringRule, Standing
+from agent.boards.rules.best_latest import Register
+from agent.crdt import discount
+from agent.crdt.adjustment import (
+    ADJUSTMENT_SLOT,
+    OVERLAY_SLOT,
+    Action,
+    Adjustment,
+    adjustment_in,
+    baseline_of,
+)
+from agent.crdt.cell import Value
+from agent.crdt.slot import COUNTER_KINDS, key_in
+from agent.crdt.total import NEVER_MS, total_of
+
+Cells: TypeAlias = Mapping[bytes, Value]
+"""One member's cells in one window, by slot."""
+
+Skip: TypeAlias = Literal["unchanged", "already_rewound", "superseded", "behind", "overlapping"]
+"""Why a member gets no correction."""
+
+_KEY = re.compile(rb"rewind:(\d+):(\d+):(\d+)(:open)?")
+
+
+class Interval(NamedTuple):
+    """A rewound interval. Its correction's key records it, so the format is frozen.
+
+    first_ms: `from_ms`, or the start of an earlier rewind that the correction includes.
+    is_open: it ends when the rewind runs, so `to_ms` differs between attempts.
+    """
+
+    first_ms: int
+    from_ms: int
+    to_ms: int
+    is_open: bool
+
+    @property
+    def key(self) -> bytes:
+        """The key of its corrections."""
+        return b"rewind:%d:%d:%d" % self[:3] + (b":open" if self.is_open else b"")
+
+    def repeats(self, other: Interval) -> bool:
+        """Whether both are attempts at the same rewind."""
+        is_same_end = other.is_open if self.is_open else self[2:] == other[2:]
+        return self.from_ms == other.from_ms and is_same_end
+
+
+class Plan(NamedTuple):
+    """What to write: a correction, and on `best` and `latest` boards the entry that follows it."""
+
+    correction: Adjustment
+    entry: Value | None = None
+    is_repeat: bool = False
+
+
+def plan(
+    rule: ScoringRule, interval: Interval, start: Cells, end: Cells, live: Cells
+) -> Plan | Skip:
+    """Decide what the rewind does to one member. All cells are of the rule's kinds."""
+    slot = OVERLAY_SLOT if isinstance(rule, Register) else ADJUSTMENT_SLOT
+    known = adjustment_in(live.get(slot))
+    previous = _interval_of(known)
+    if known and previous and interval.repeats(previous):
+        return _repeat(rule, known, _later_entries(rule, previous.to_ms, end, live), live)
+    if not (_includes(live, end) and _includes(end, start)):
+        return "behind"
+
+    is_after_end = _order(known) != _order(adjustment_in(end.get(slot)))
+    if known and previous and _order(known) != _order(adjustment_in(start.get(slot))):
+        if previous.to_ms <= interval.from_ms:
+            start = _with_earlier_rewind(rule, start, known, live)
+            interval = interval._replace(first_ms=previous.first_ms)
+        elif previous.first_ms < interval.from_ms or previous.to_ms > interval.to_ms:
+            return "overlapping"
+    elif known and is_after_end:
+        if known.is_correction:
+            return "superseded"
+        start = {**start, slot: live[slot]}  # a later import replaces the earlier one
+
+    at_ms = max(interval.to_ms, known.at_ms + 1 if known and known.is_correction else 0)
+    if isinstance(rule, Register):
+        target, bad = rule.standing_from(start.get), rule.standing_from(end.get)
+        if target == bad and not is_after_end:
+            return "unchanged"
+        correction = _correction(interval, target, max(at_ms, bad.reached_ms if bad else 0))
+        return _restore(rule, interval, correction, target, end, live)
+    target = rule.standing(total_of(_with_live_discounts(start, live).items()))
+    bad = rule.standing(total_of(end.items()))
+    if (target and target.score) == (bad and bad.score) and not is_after_end:
+        return "unchanged"
+    return _subtract(_correction(interval, target, at_ms), end, live)
+
+
+def _includes(later: Cells, earlier: Cells) -> bool:
+    return all(slot in later and later[slot] >= value for slot, value in earlier.items())
+
+
+def _interval_of(adjustment: Adjustment | None) -> Interval | None:
+    match = _KEY.fullmatch(adjustment.key) if adjustment else None
+    return match and Interval(int(match[1]), int(match[2]), int(match[3]), bool(match[4]))
+
+
+def _order(adjustment: Adjustment | None) -> tuple[bool, int, bytes] | None:
+    """What identifies an adjustment, whichever region accepted it."""
+    return adjustment and (adjustment.is_correction, adjustment.at_ms, adjustment.key)
+
+
+def _correction(interval: Interval, target: Standing | None, at_ms: int) -> Adjustment:
+    if target is None:
+        return Adjustment(Action.REMOVED, at_ms, 0, 0, at_ms, interval.key)
+    return Adjustment(Action.SET, at_ms, target.score, 0, target.reached_ms, interval.key)
+
+
+def _subtract(correction: Adjustment, end: Cells, live: Cells) -> Plan:
+    """Cancel the counters as of the end of the interval, so that later entries add on top."""
+    counted = total_of(
+        cell
+        for cell in end.items()
+        if cell[0] != ADJUSTMENT_SLOT and not discount.is_discount(cell[0])
+    )
+    action = correction.action
+    if action is Action.REMOVED and any(
+        slot[0] in COUNTER_KINDS and end.get(slot) != value for slot, value in live.items()
+    ):
+        action = Action.RETURNED
+    offset = correction.score - (counted.score if counted else 0)
+    return Plan(correction._replace(action=action, offset=offset))
+
+
+def _with_live_discounts(start: Cells, live: Cells) -> Cells:
+    """The correction shields its score from discounts, so that score must already reflect them."""
+    slots = [slot for slot in live if discount.is_discount(slot)]
+    if not slots:
+        return start
+    counters = {inc: (up, down) for inc, up, down in baseline_of(start.items())}
+    cells = dict(start)
+    for slot in slots:
+        up, down = counters.get(key_in(slot)[1], (0, 0))
+        if up or down:
+            cells[slot] = (min(up, live[slot][0]), min(down, live[slot][1]), b"")
+    return cells
+
+
+def _restore(
+    rule: Register,
+    interval: Interval,
+    correction: Adjustment,
+    target: Standing | None,
+    end: Cells,
+    live: Cells,
+) -> Plan:
+    """Keep a later entry. A correction has no `data`, so an equal entry carries the target's."""
+    entries = _later_entries(rule, interval.to_ms, end, live)
+    if target and target.data:
+        if target.reached_ms == NEVER_MS:  # an entry cannot be undated
+            target = target._replace(reached_ms=interval.from_ms)
+        entries.append(rule.value_for(target))
+        correction = correction._replace(reached_ms=target.reached_ms)
+    return Plan(correction, max(entries, default=None))
+
+
+def _repeat(rule: ScoringRule, known: Adjustment, later: list[Value], live: Cells) -> Plan | Skip:
+    """Keep a later entry that was concurrent with the first attempt."""
+    current = live.get(known.since_slot)
+    if isinstance(rule, Register) and later and (current is None or max(later) > current):
+        return Plan(known, max(later), is_repeat=True)
+    return "already_rewound"
+
+
+def _later_entries(rule: ScoringRule, to_ms: int, end: Cells, live: Cells) -> list[Value]:
+    """The entries on a `best` or `latest` board that are stored and dated after the interval."""
+    if not isinstance(rule, Register):
+        return []
+    return [value for value in _entries_since(rule, live, to_ms) if value not in end.values()]
+
+
+def _entries_since(rule: Register, cells: Cells, since_ms: int) -> list[Value]:
+    entries = (value for slot, value in cells.items() if slot != OVERLAY_SLOT)
+    return [value for value in entries if rule.standing_in(value).reached_ms >= since_ms]
+
+
+def _with_earlier_rewind(rule: ScoringRule, start: Cells, known: Adjustment, live: Cells) -> Cells:
+    """The start as if the rewind of an earlier interval had been applied by then."""
+    if not isinstance(rule, Register):
+        return {**start, ADJUSTMENT_SLOT: live[ADJUSTMENT_SLOT]}
+    cells = {**start, OVERLAY_SLOT: live[OVERLAY_SLOT]}
+    entries = _entries_since(rule, start, known.at_ms + 1)
+    restored = live.get(known.since_slot)
+    if restored and rule.standing_in(restored).reached_ms <= known.at_ms:
+        entries.append(restored)
+    if entries:
+        cells[known.since_slot] = max(entries)
+    return cells

@@ -1,0 +1,274 @@
+"""Rewinds on in-memory agents: the table of outcomes, then random histories against an oracle."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from agent.boards.definition import Definition
+from agent.boards.rules.base import Group, Standing
+from agent.boards.rules.rewind import Interval
+from agent.crdt.total import NEVER_MS
+from agent.entry import Entry
+from agent.replica.corrections import Correct
+from agent.replica.discounts import Discount
+from agent.replica.imports import ImportScores
+from agent.replica.rewind import Rewind
+from tests.property.rewind_oracle import expected_score
+from tests.property.test_corrections import RULES, projected, score
+from tests.unit.core_agents import NOW_MS, check_equal, keyed, meet, refusal, three, write
+from tests.unit.documents import page, rows, sections
+
+
+class History:
+    """Member `m` on two agents. Every step is 10 ms after the previous one."""
+
+    def __init__(self, rule, order="high"):
+        self.rule, self.events = rule, []
+        self.agents = self.a, self.b = three(Definition(rule=rule, order=order), names="ab")
+        self.space, self._times = self.a.space("b", "all"), count(NOW_MS, 10)
+
+    def run(self, operation, agent=None):
+        return (agent or self.a).must(operation, now_ms=next(self._times))[0]
+
+    def do(self, kind, number, agent=None, **fields):
+        self.events.append((kind, number))
+        if kind == "play":
+            field = "add" if self.rule == "sum" else "score"
+            operation = write("b", Entry("m", **{field: number}, **fields))
+        elif kind == "set":
+            operation = Correct("b", b"m", number)
+        else:
+            rows = Group("b", [Entry("m", score=number, **fields)], [0])
+            operation = ImportScores(rows, False, "all")
+        self.run(operation, agent)
+
+    def cells(self, agent=None):
+        return dict((agent or self.a).store.snapshot().slots_of(self.space, b"m"))
+
+    def backup(self, agent=None):
+        return next(self._times), self.cells(agent)
+
+    def operation(self, start, end, **options):
+        interval = Interval(start[0], start[0], end[0], options.pop("is_open", False))
+        return Rewind("b", "all", self.space, interval, {b"m": (start[1], end[1])}, **options)
+
+    def rewind(self, start, end=None, agent=None):
+        operation = self.operation(start, end or self.backup(agent), is_open=end is None)
+        (outcome,) = self.run(operation, agent).counts
+        return outcome
+
+    def standing(self):
+        return self.a.board("b").scoring.standing_of(self.cells().items())
+
+    def merged_score(self):
+        meet(*self.agents)
+        check_equal(self.agents)
+        return score(self.a)
+
+    def bad_hour(self):
+        """42, then a bad 1,000 that both agents have."""
+        self.do("play", 42)
+        start = self.backup()
+        self.do("play", 1_000)
+        meet(*self.agents)
+        return start, self.backup()
+
+
+def documented_cases():
+    named = {
+        "": [None],
+        "Set, removal or import": [("set", 70), ("set", None), ("import", 70)],
+        "Set to 70": [("set", 70)],
+        "Removal": [("set", None)],
+        "Import of 70": [("import", 70)],
+    }
+    table = sections(page("docs/guides/corrections.md"), 2)["Rewinds"].partition("| Case")[0]
+    for row in rows(table):
+        if row[0] == "Before":
+            continue
+        texts = [
+            text.partition(";")[0].replace(",000", "000").replace(",042", "042") for text in row
+        ]
+        (before,), during, (after,) = (named.get(t) or [("play", int(t))] for t in texts[:3])
+        for rule, text in zip(RULES, texts[3:], strict=True):
+            for event in during:
+                yield rule, (before, event, after), None if text == "No score" else int(text)
+
+
+@pytest.mark.parametrize(("rule", "events", "expected"), [*documented_cases()])
+def test_documented_outcome(rule, events, expected):
+    history, backups = History(rule), []
+    for event in events:
+        if event:
+            history.do(*event)
+        backups.append(history.backup())
+    history.rewind(*backups[:2])
+    assert projected(history.a) == expected
+    assert history.merged_score() == expected
+    index = int(events[0] is not None)
+    assert expected_score(rule, history.events, [range(index, index + 1)]) == expected
+
+
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("is_open", [False, True])
+def test_repeat_changes_nothing_in_any_region(rule, is_open):
+    history = History(rule)
+    start, end = history.bad_hour()
+    end = None if is_open else end
+    assert history.rewind(start, end) == "rewound"
+    history.do("play", 50)
+    assert history.merged_score() == (92 if rule == "sum" else 50)
+    cells = history.a.cells()
+    for agent in history.agents:
+        assert history.rewind(start, end, agent) == "already_rewound"
+        assert agent.cells() == cells
+
+
+@pytest.mark.parametrize(("rule", "expected"), [("sum", 102), ("best", 60), ("latest", 60)])
+def test_same_rewind_on_both_sides_of_a_partition_counts_once(rule, expected):
+    history = History(rule)
+    start, end = history.bad_hour()
+    history.rewind(start, end)
+    history.do("play", 60)
+    history.rewind(start, end, history.b)
+    assert history.merged_score() == expected
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_later_correction_in_another_region_wins(rule):
+    history = History(rule)
+    start, end = history.bad_hour()
+    history.do("set", 7, history.b)
+    history.rewind(start, end)
+    assert history.merged_score() == 7
+
+
+def test_repeat_restores_a_better_score_that_was_concurrent():
+    history = History("best")
+    start, end = history.bad_hour()
+    history.do("play", 2_000, history.b)
+    history.rewind(start, end)
+    assert history.merged_score() == 42
+    history.rewind(start, end)
+    assert history.merged_score() == 2_000
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_agent_that_lacks_the_interval_changes_nothing(rule):
+    history = History(rule)
+    start, _ = history.bad_hour()
+    history.do("play", 5_000)
+    assert history.rewind(start, history.backup(), history.b) == "behind"
+    assert score(history.b) == (1_042 if rule == "sum" else 1_000)
+    assert history.rewind(history.backup(), history.backup(history.b)) == "behind"
+
+
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize(("second", "outcome"), [((0, 1), "overlapping"), ((0, 2), "rewound")])
+def test_second_rewind_must_cover_the_first(rule, second, outcome):
+    history, backups = History(rule), []
+    for number in (42, 500, 1_000):
+        history.do("play", number)
+        backups.append(history.backup())
+    history.rewind(*backups[1:])
+    partly_rewound = score(history.a)
+    assert history.rewind(*(backups[index] for index in second)) == outcome
+    assert history.merged_score() == (42 if outcome == "rewound" else partly_rewound)
+
+
+def test_wider_rewind_does_not_drop_an_interval_that_the_replaced_one_included():
+    history, backups = History("sum"), []
+    for number in (1, 20, 300, 4_000, 50_000):
+        history.do("play", number)
+        backups.append(history.backup())
+    history.rewind(backups[0], backups[1])
+    history.rewind(backups[3], backups[4])
+    assert history.rewind(backups[2], backups[4]) == "overlapping"
+    assert history.merged_score() == 4_301
+
+
+@pytest.mark.parametrize("rule", ["best", "latest"])
+def test_earlier_score_returns_with_its_time_and_data(rule):
+    history = History(rule)
+    history.do("play", 42, data={"car": "red"})
+    start, standing = history.backup(), history.standing()
+    history.do("play", 1_000, data={"car": "bad"}, at=NOW_MS + 30_000)
+    history.rewind(start, history.backup())
+    assert history.standing() == standing
+
+
+@pytest.mark.parametrize("data", [None, "red"])
+def test_undated_import_returns(data):
+    history = History("best")
+    history.do("import", 42, data=data)
+    start, standing = history.backup(), history.standing()
+    history.do("play", 1_000)
+    history.rewind(start, history.backup())
+    assert history.standing() == Standing(42, start[0] if data else NEVER_MS, standing.data)
+
+
+@pytest.mark.parametrize("when", ["during", "after"])
+def test_discount_stays_in_force(when):
+    history = History("sum")
+    history.do("play", 300, history.b)
+    meet(*history.agents)
+    start, end = history.bad_hour()
+    history.do("play", 5, history.b)
+    meet(*history.agents)
+    history.run(Discount("b", b"m", "b", (history.space,)))
+    history.rewind(start, history.backup() if when == "during" else end)
+    assert history.merged_score() == 42
+
+
+def test_bad_entry_that_two_regions_counted_is_removed_once_and_stays_removed():
+    history = History("sum")
+    history.do("play", 42)
+    start, bad = history.backup(), write("b", keyed("k", 1_000))
+    history.run(bad, history.b)
+    history.run(bad)
+    history.rewind(start, history.backup())
+    assert history.merged_score() == 42
+    history.run(bad, history.b)
+    assert history.merged_score() == 42
+
+
+def test_dry_run_and_rejection_change_nothing():
+    history = History("sum")
+    start, end = history.bad_hour()
+    cells = history.a.cells()
+    ((_, before, after),) = history.run(history.operation(start, end, dry_run=True)).changes
+    assert (before.score, after.score, history.a.cells()) == (1_042, 42, cells)
+    history.space += b"x"
+    assert refusal(history.a, history.operation(start, end)).code == "board_conflict"
+
+
+def test_key_format_is_frozen():
+    assert Interval(1, 2, 3, False).key == b"rewind:1:2:3"
+    assert Interval(1, 2, 3, True).key == b"rewind:1:2:3:open"
+
+
+@pytest.mark.parametrize(
+    ("rule", "order"), [("sum", "high"), ("best", "high"), ("best", "low"), ("latest", "high")]
+)
+def test_random_histories_with_two_intervals_equal_the_oracle(rule, order):
+    for seed in range(40):
+        random, history, backups, ends = Random(seed), History(rule, order), [], []
+        for _ in range(5):
+            for _ in range(random.randrange(3)):
+                agent, number = random.choice(history.agents), random.randrange(20)
+                if random.random() < 0.15:
+                    history.do("set", random.choice([None, number]), agent)
+                else:
+                    history.do("play", number - 5 * (rule == "sum"), agent)
+                meet(*history.agents)
+            backups.append(history.backup(random.choice(history.agents)))
+            ends.append(len(history.events))
+        steps = random.choice([[(0, 1)], [(1, 3)], [(1, 2), (0, 3)], [(0, 1), (2, 3)]])
+        for first, last in steps:
+            for agent in random.sample(history.agents, random.randint(1, 2)):
+                history.rewind(backups[first], backups[last], agent)
+            meet(*history.agents)
+        removed = [range(ends[first], ends[last]) for first, last in steps]
+        expected = expected_score(rule, history.events, removed, order)
+        assert history.merged_score() == expected, (seed, history.events, removed)
