@@ -15,6 +15,7 @@ from cluster.commands.api import Api, Command, api_options, segment
 from cluster.commands.band_option import BAND_OPTION, add_bands
 from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
+from cluster.commands.board_rewind import rewind
 from cluster.commands.corrections import remove_score, set_score
 from cluster.commands.groups import parse_grouping
 from cluster.commands.score_cells import number, parse_column, score_cells, score_headers
@@ -46,6 +47,7 @@ board.add_command(import_board)
 board.add_command(export_board)
 board.add_command(set_score)
 board.add_command(remove_score)
+board.add_command(rewind)
 
 
 def definition_options(*, required: bool) -> Callable[[Command], Command]:

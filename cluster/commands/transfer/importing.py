@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -15,13 +13,13 @@ from agent.boards.definition import Definition
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
-from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress, with_retries
+from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
+from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
 from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
-IN_FLIGHT = 3
 ERRORS_SHOWN_MAX = 20
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
@@ -121,10 +119,11 @@ class Import:
         summary = Summary(self.board, self.window, dry_run)
         outcome = NOTHING_WRITTEN if dry_run else PARTLY_WRITTEN
         positions: deque[str] = deque(maxlen=IN_FLIGHT)
+        send = partial(self._import, dry_run=dry_run)
         try:
-            for batch, response in self._responses(rows, dry_run=dry_run):
-                self._count(summary, batch, response.result())
-                positions.append(response.result()["position"])
+            for batch, response in pipelined(_batches(rows), send):
+                self._count(summary, batch, response)
+                positions.append(response["position"])
                 self.progress("Validating" if dry_run else "Importing", summary.rows, total)
         except CommandError as error:
             hint = f"{error.hint}; {outcome}" if error.hint else outcome
@@ -138,20 +137,8 @@ class Import:
             )
         self._raise_errors(NOTHING_WRITTEN if dry_run else "the other rows were imported")
         if not dry_run:
-            self._wait_for_ranks(positions)
+            wait_for_ranks(self.api, self.board, self.window, positions)
         return summary
-
-    def _responses(
-        self, rows: Iterable[Row], *, dry_run: bool
-    ) -> Iterator[tuple[list[Row], Future[dict[str, Any]]]]:
-        pending = deque[tuple[list[Row], Future[dict[str, Any]]]]()
-        with ThreadPoolExecutor(IN_FLIGHT) as pool:
-            for batch in _batches(rows):
-                request = partial(self._import, batch, dry_run=dry_run)
-                pending.append((batch, pool.submit(with_retries, request)))
-                if len(pending) == IN_FLIGHT:
-                    yield pending.popleft()
-            yield from pending
 
     def _import(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
         if self.definition.results is not None:
@@ -232,13 +219,6 @@ class Import:
         if self.window is None:
             cause = "a result changes no group that it or a later entry has already named"
         return f"the member stays in another group: a tier is fixed for the window, and {cause}"
-
-    def _wait_for_ranks(self, positions: Iterable[str]) -> None:
-        """Let the next command see the import. The rows are durable even if Redis is down."""
-        read = partial(self.api.get, f"{self._path}/entries", window=self.window, limit=1)
-        with suppress(CommandError):
-            for position in positions:
-                with_retries(partial(read, after=position))
 
     def _place(self, row: Row) -> str:
         suffix = row.line or f" member {row.member!r:.60}"

@@ -1,0 +1,33 @@
+"""`tallyring board rewind` removes what changed on a board between two backups."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from cluster.commands.api import Api, api_options
+from cluster.commands.terminal import dry_run_option, yes_option
+
+
+@click.command(
+    short_help="Undo what changed between two backups.",
+    epilog="Example: tallyring board rewind xp --from before.backup --to after.backup --dry-run",
+)
+@click.argument("board")
+@click.option(
+    "--from", "start", required=True, metavar="BACKUP", help="Backup from before the bad entries."
+)
+@click.option("--to", "end", metavar="BACKUP", help="Backup from after them. Default: now.")
+@dry_run_option
+@yes_option
+@api_options
+def rewind(api: Api, **options: Any) -> None:
+    """Remove what changed on BOARD between two backups, in every region, while it keeps running.
+
+    Results before and after the interval stay; good results within it are removed too. Repeating
+    the command, in any region, changes nothing twice; run an interrupted rewind again to finish it.
+    """
+    from cluster.commands.rewind.run import run_rewind
+
+    run_rewind(api, **options)

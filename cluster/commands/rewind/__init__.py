@@ -1,0 +1,1 @@
+"""`tallyring board rewind`: reads two states of a board, and has the agent undo the difference."""

@@ -1,0 +1,200 @@
+"""Compares two states of a board window by window, and sends the members that differ."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from heapq import nlargest
+from operator import itemgetter
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+
+from agent.entry import rfc3339
+from agent.limits import AHEAD_MS_MAX, REWIND_MEMBERS_MAX
+from agent.shards import shard_of
+from cluster.commands.api import Api, segment
+from cluster.commands.rewind.states import BackupState, Cell, LiveState
+from cluster.commands.rewind.windows import Skipped, is_sliding, list_windows, skipped, was_open
+from cluster.commands.terminal import CommandError
+from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.transfer.sending import pipelined, wait_for_ranks
+
+BATCH_BYTES = 2**20
+CELL_OVERHEAD_BYTES = 40
+CHANGES_SHOWN = 10
+LAG_WARNING_MS = 10_000
+RESUME = "run the same command again to finish; nothing is rewound twice"
+
+Change: TypeAlias = tuple[bytes, list[Cell], list[Cell]]
+"""A name, with its cells at the start and at the end."""
+
+
+class Batch(NamedTuple):
+    """Changed members of one shard."""
+
+    shard: int
+    changes: list[Change]
+
+
+@dataclass(slots=True)
+class WindowSummary:
+    """The members per outcome in one window, and the largest changes, as the agent reports them."""
+
+    window: str
+    counts: dict[str, int]
+    largest: list[dict[str, Any]]
+
+
+@dataclass(slots=True)
+class Summary:
+    """The outcome. `already_finished`: an earlier run without `--to` has ended the interval."""
+
+    board: str
+    start: str
+    end: str
+    dry_run: bool
+    already_finished: bool = False
+    windows: list[WindowSummary] = field(default_factory=list)
+    skipped: list[Skipped] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    def total(self, outcome: str) -> int:
+        """The number of scores with an outcome, in all windows."""
+        return sum(window.counts.get(outcome, 0) for window in self.windows)
+
+
+@dataclass(frozen=True, slots=True)
+class RewindJob:
+    """A rewind from `start` to `end`, or to the live state if `end` is None."""
+
+    api: Api
+    board: str
+    start: BackupState
+    end: BackupState | None
+
+    @property
+    def _marker(self) -> str:
+        """A member without a score, whose removal records that an open-ended rewind finished.
+
+        Without it, a repeat would also remove the entries accepted since the first run.
+        """
+        return f"tallyring-rewind-{self.start.time_ms}-finished"
+
+    def run(self, progress: Progress, *, dry_run: bool) -> Summary:
+        """Rewind every open window, or raise CommandError."""
+        windows = list_windows(self.api, self.board)
+        stored = [each["window"] for each in windows if not is_sliding(each)]
+        if not stored:
+            remedy = skipped(self.board, "", "sliding").remedy if windows else ""
+            raise CommandError(f"board {self.board!r} has no window that can be rewound", remedy)
+        live = LiveState(self.api, self.board, stored[0])
+        self._check(live)
+        from_ms, to_ms = self.start.time_ms, (self.end or live).time_ms
+        summary = Summary(self.board, rfc3339(from_ms), rfc3339(to_ms), dry_run)
+        windows = [each for each in windows if was_open(each, from_ms, to_ms)]
+        if self.end is None and self._has_finished(live, windows):
+            summary.already_finished = True
+            return summary
+        for each in windows:
+            window, state = each["window"], "sliding" if is_sliding(each) else each["state"]
+            if state == "open" and (done := self._rewind(live, window, progress, dry_run=dry_run)):
+                summary.windows.append(done)
+            else:
+                summary.skipped.append(skipped(self.board, window, state))
+        if self.end is None:
+            self._finish(live, summary)
+        return summary
+
+    def _check(self, live: LiveState) -> None:
+        for option, state in (("--from", self.start), ("--to", self.end)):
+            if state is not None and state.ring != live.ring:
+                raise CommandError(
+                    f"{option}: the backup is from ring {state.ring!r}, not {live.ring!r}"
+                )
+            if state is not None and state.time_ms > live.time_ms + AHEAD_MS_MAX:
+                raise CommandError(
+                    f"{option}: the backup was taken at {rfc3339(state.time_ms)}, but the agent's"
+                    f" clock shows {rfc3339(live.time_ms)}"
+                )
+
+    def _has_finished(self, live: LiveState, windows: list[dict[str, Any]]) -> bool:
+        shard = shard_of(self._marker.encode(), live.shards)
+        stored = (each["window"] for each in windows if not is_sliding(each))
+        return any(live.has(window, self._marker, shard) for window in stored)
+
+    def _finish(self, live: LiveState, summary: Summary) -> None:
+        if live.lag_ms > LAG_WARNING_MS:
+            summary.warnings.append(
+                "this agent lags behind another region, and bad entries that it has not received"
+                " remain; once it has caught up, take a backup and rewind again with --to"
+            )
+        if summary.windows and not (summary.dry_run or summary.total("behind")):
+            path = f"/v1/boards/{segment(self.board)}/entries/{self._marker}"
+            with_retries(lambda: self.api.send("DELETE", path, None, {"reason": "rewind finished"}))
+
+    def _rewind(
+        self, live: LiveState, window: str, progress: Progress, *, dry_run: bool
+    ) -> WindowSummary | None:
+        """Rewind one window; None if it closed meanwhile."""
+        end = self.end or live
+        space = self.start.space(window) or end.space(window)
+        interval = {"space": space, "from_ms": self.start.time_ms, "open_ended": self.end is None}
+        interval["to_ms"] = max(self.start.time_ms, end.time_ms)
+
+        def send(batch: Batch) -> dict[str, Any]:
+            members = [
+                {"member": name.decode(), "start": earlier, "end": later}
+                for name, earlier, later in batch.changes
+            ]
+            query = {"window": window, "shard": batch.shard, "dry_run": "true" if dry_run else None}
+            body = msgspec.to_builtins(interval | {"members": members})
+            return self.api.send("POST", f"/v1/boards/{segment(self.board)}/rewind", body, query)
+
+        stage = f"{'Comparing' if dry_run else 'Rewinding'} {window}"
+        changes = self._changes(end, window, stage, progress)
+        counts, largest, positions = Counter[str](), list[dict[str, Any]](), dict[int, str]()
+        try:
+            for batch, response in pipelined(_batches(changes, live.shards), send):
+                counts.update(response["counts"])
+                largest = nlargest(CHANGES_SHOWN, largest + response["largest"], itemgetter("size"))
+                positions[batch.shard] = response["position"]
+        except CommandError as error:
+            if error.document.get("code") == "window_closed":
+                return None
+            hint = error.hint if dry_run else "; ".join(filter(None, (error.hint, RESUME)))
+            raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
+        if not dry_run:
+            wait_for_ranks(self.api, self.board, window, positions.values())
+        return WindowSummary(window, dict(counts), largest)
+
+    def _changes(
+        self, end: BackupState | LiveState, window: str, stage: str, progress: Progress
+    ) -> Iterator[Change]:
+        """Join both states by name. A member that is only in the start did not change."""
+        earlier = self.start.members(window)
+        candidate = next(earlier, None)
+        cells_read, total = 0, (self.end or self.start).cell_count(window)
+        for number, (name, cells) in enumerate(end.members(window)):
+            while candidate is not None and candidate[0] < name:
+                candidate = next(earlier, None)
+            before = candidate[1] if candidate is not None and candidate[0] == name else []
+            if cells and cells != before:
+                yield name, before, cells
+            cells_read += len(cells if self.end else before)
+            if number % REWIND_MEMBERS_MAX == 0:
+                progress(stage, cells_read, total)
+
+
+def _batches(changes: Iterable[Change], shards: int) -> Iterator[Batch]:
+    pending, sizes = defaultdict[int, list[Change]](list), Counter[int]()
+    for change in changes:
+        name, start, end = change
+        shard = shard_of(name, shards)
+        pending[shard].append(change)
+        sizes[shard] += sum(len(c[0]) + len(c[3]) + CELL_OVERHEAD_BYTES for c in (*start, *end))
+        if len(pending[shard]) == REWIND_MEMBERS_MAX or sizes[shard] > BATCH_BYTES:
+            yield Batch(shard, pending.pop(shard))
+            del sizes[shard]
+    yield from (Batch(*each) for each in pending.items())

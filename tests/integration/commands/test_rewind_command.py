@@ -1,0 +1,213 @@
+"""`tallyring board rewind` with backup files, against an agent with one shard and with two."""
+
+import json
+from itertools import count
+
+import aiohttp
+import pytest
+import pytest_asyncio
+
+from agent.entry import time_ms
+from agent.limits import TIME_MS_MAX
+from agent.store.backup import write_backup
+from cluster.commands.api import Api
+from cluster.commands.terminal import CommandError
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+DAY = "day:2026-11-30"
+
+
+class Game(Regions):
+    """One agent, whose clock advances by a minute after each backup."""
+
+    async def begin(self):
+        self.cli, self._minutes = Cli(self.ring["a"]), count()
+        await self.advance()
+
+    async def advance(self, minutes=None):
+        if minutes is not None:
+            self._minutes = count(minutes)
+        await self.set_clock(at(minutes=next(self._minutes)))
+
+    async def backup(self):
+        now_ms = time_ms(self.now, TIME_MS_MAX)
+        file, databases = self.ring.folder / f"{now_ms}.backup", self.ring["a"].databases
+        for shard, database in enumerate(databases):
+            own = file.with_name(f"{file.name}.{shard}") if len(databases) > 1 else file
+            write_backup(database, own, now_ms)
+        await self.advance()
+        return file
+
+    async def play(self, board, scores, field="add", **fields):
+        entries = [{"member": name, field: score, **fields} for name, score in scores.items()]
+        await self.send("a", "POST", path("boards", board, "entries"), {"entries": entries})
+
+    async def rewind(self, board, start, *options):
+        return await self.cli.answers("board", "rewind", board, "--from", start, *options)
+
+    async def refusal(self, board, start, *options):
+        return await self.cli.fails("board", "rewind", board, "--from", start, *options)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 2])
+async def game(request):
+    settings = SETTINGS | {"ring": {"shards": request.param}}
+    async with aiohttp.ClientSession() as session, LocalRing(("a",), settings=settings) as ring:
+        game = Game(ring, session)
+        await game.begin()
+        yield game
+
+
+def counts(summary):
+    """The outcomes that occurred in the first window."""
+    return {name: number for name, number in summary["windows"][0]["counts"].items() if number}
+
+
+async def test_sum_keeps_results_before_and_after_the_interval(game):
+    windows = [{"name": "all"}, {"name": "day"}, {"name": "last:1h"}]
+    await game.define("xp", rule="sum", windows=windows)
+    await game.play("xp", {"ann": 42, "bob": 7, "banned": 1, "erased": 1})
+    start = await game.backup()
+    await game.play("xp", {"ann": 1_000_000, "b\x1b[2Jot": 500, "banned": 9, "erased": 10**7})
+    end = await game.backup()
+    await game.play("xp", {"ann": 8, "bob": 1})
+    await game.cli.says("ban", "banned", "--board", "xp", "--reason", "test")
+    await game.send("a", "DELETE", path("members", "erased"))
+
+    text = await game.cli.says("board", "rewind", "xp", "--from", start, "--to", end, "--dry-run")
+    assert text.index("ann: 1000050 -> 50") < text.index(r"b\x1b[2Jot: 500 -> no score")
+    assert "new idempotency keys" in text
+    summary = await game.rewind("xp", start, "--to", end)
+    assert counts(summary) == {"rewound": 2, "removed": 1, "erased": 1}
+    assert [(each["window"], each["reason"]) for each in summary["skipped"]] == [
+        ("last:1h", "sliding")
+    ]
+    assert counts(await game.rewind("xp", start, "--to", end)) == {
+        "already_rewound": 3,
+        "erased": 1,
+    }
+    await game.holds({"xp": {window: {"ann": 50, "bob": 8} for window in ("all", DAY)}})
+    await game.cli.says("unban", "banned", "--board", "xp")
+    await game.holds({"xp": {"all": {"ann": 50, "bob": 8, "banned": 1}}})
+
+
+@pytest.mark.parametrize("rule", ["best", "latest"])
+async def test_earlier_score_returns_with_its_data_and_in_its_group(game, rule):
+    await game.define(rule, rule=rule, decimals=1, groups=[{"name": "clan"}])
+    await game.play(rule, {"ann": 4.2, "bob": 7}, "score", data="lap", groups={"clan": "red"})
+    start = await game.backup()
+    await game.play(rule, {"ann": 900, "bob": 900, "bot": 900}, "score", groups={"clan": "blue"})
+    end = await game.backup()
+    await game.play(rule, {"bob": 950}, "score")
+
+    summary = await game.rewind(rule, start, "--to", end)
+    assert counts(summary) == {"rewound": 1, "removed": 1, "superseded": 1}
+    page = await game.page_of("a", rule, group="clan:blue")
+    shown = [(each["member"], each["score"], each["data"]) for each in page["entries"]]
+    assert shown == [("bob", 950, None), ("ann", 4.2, "lap")]
+
+
+async def test_interrupted_open_ended_rewind_resumes_and_then_stays_finished(game, monkeypatch):
+    expected = {f"m{number}": number for number in range(40)}
+    await game.define("gold", rule="sum")
+    await game.play("gold", expected)
+    start = await game.backup()
+    await game.play("gold", dict.fromkeys([*expected, "bot"], 1_000))
+    send, calls = Api.send, count(1)
+
+    def fail_after_two_batches(api, method, *arguments):
+        if method == "POST" and next(calls) > 2:
+            raise CommandError("interrupted", document={"code": "internal"})
+        return send(api, method, *arguments)
+
+    monkeypatch.setattr("cluster.commands.rewind.job.REWIND_MEMBERS_MAX", 5)
+    monkeypatch.setattr(Api, "send", fail_after_two_batches)
+    assert "run the same command again" in await game.refusal("gold", start)
+    monkeypatch.setattr(Api, "send", send)
+    await game.advance()
+    resumed = counts(await game.rewind("gold", start))
+    assert (resumed["already_rewound"], sum(resumed.values())) == (10, 41)
+
+    await game.play("gold", {"m1": 8, "new": 3})
+    assert (await game.rewind("gold", start))["already_finished"]
+    await game.holds({"gold": {"all": expected | {"m1": 9, "new": 3}}})
+
+
+async def test_terminal_asks_first(game, monkeypatch):
+    await game.define("asked", rule="sum")
+    start = await game.backup()
+    await game.play("asked", {"bot": 5})
+    monkeypatch.setattr("cluster.commands.rewind.run.is_interactive", lambda _: True)
+    monkeypatch.setattr("click.confirm", lambda _: False)
+    assert "cancelled" in await game.refusal("asked", start)
+    assert counts(await game.rewind("asked", start, "--yes")) == {"removed": 1}
+
+
+async def test_members_that_cannot_be_rewound_fail_the_command(game):
+    await game.define("twice", rule="sum")
+    backups = []
+    for amount in (1, 20, 300):
+        await game.play("twice", {"ann": amount})
+        backups.append(await game.backup())
+    await game.rewind("twice", backups[1], "--to", backups[2])
+    line = ("board", "rewind", "twice", "--from", backups[0], "--to", backups[1], "--json")
+    result = await game.cli.call(*line)
+    assert (result.exit_code, counts(json.loads(result.stdout)["error"])) == (1, {"overlapping": 1})
+
+
+async def test_unusable_boards_and_backups_are_rejected(game, tmp_path):
+    await game.define("mean", rule="mean")
+    await game.define("kept", rule="sum", results="keep", windows=[{"name": "day"}])
+    await game.define("cup", rule="sum")
+    start, end = await game.backup(), await game.backup()
+    await game.define("young", rule="sum")
+    (tmp_path / "text").write_text("member,score\n")
+    assert "rule 'mean'" in await game.refusal("mean", start)
+    assert "tallyring retract" in await game.refusal("kept", start)
+    assert "built in" in await game.refusal("counters", start)
+    assert "cannot be read" in await game.refusal("cup", tmp_path / "missing")
+    assert "neither a backup" in await game.refusal("cup", tmp_path / "text")
+    assert "not later" in await game.refusal("cup", end, "--to", start)
+    assert "no board 'young'" in await game.refusal("young", start, "--to", end)
+    if game.ring["a"].shards > 1:
+        assert "only one of 2 shards" in await game.refusal("cup", f"{start}.0")
+        end.with_name(f"{end.name}.1").unlink()
+        assert ".1 does not exist" in await game.refusal("cup", start, "--to", end)
+    await game.send("a", "POST", path("boards", "cup", "reset"))
+    assert "cannot cross a reset" in await game.refusal("cup", start)
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        ({"to_ms": 2**45}, "out_of_range"),
+        ({"members": [{"member": "bob", "start": [], "end": [["", 1, 1, ""]]}]}, "malformed"),
+        ({"members": [{"member": "bob", "start": [], "end": [["Tw==", 1, 1, ""]]}]}, "malformed"),
+        ({"members": [{"member": "bob", "start": [], "end": []}] * 2}, "malformed"),
+    ],
+)
+async def test_route_rejects_invalid_batches(game, change, code):
+    await game.define("route", rule="sum")
+    members = [{"member": "bob", "start": [], "end": []}]
+    body = {"space": "", "from_ms": 1, "to_ms": 2, "members": members} | change
+    for shard in range(game.ring["a"].shards):
+        _, problem = await game.ask("a", "POST", f"/v1/boards/route/rewind?shard={shard}", body)
+        assert problem["code"] == code
+
+
+async def test_closed_window_is_named_and_unchanged(game):
+    await game.define("hourly", rule="sum", windows=[{"name": "all"}, {"name": "hour"}])
+    await game.play("hourly", {"ann": 42})
+    start = await game.backup()
+    await game.play("hourly", {"ann": 1_000})
+    end, hour = await game.backup(), "hour:2026-11-30T12"
+    await game.advance(minutes=180)
+
+    summary = await game.rewind("hourly", start, "--to", end)
+    ((window, remedy),) = [(each["window"], each["remedy"]) for each in summary["skipped"]]
+    assert window == hour
+    assert f"tallyring certify hourly {hour} --revise" in remedy
+    await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042}}})
