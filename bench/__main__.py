@@ -33,6 +33,7 @@ from bench.profiles import profiles
 from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
+from bench.rewind import rewind
 from bench.scale import DAILY, FULL, QUICK, Scale
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
@@ -50,6 +51,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "small-writes": small_writes,
     "footprint": footprint,
     "imports": imports,
+    "rewind": rewind,
     "catch-up": catch_up,
     "outage": outage,
     "reads": reads,

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
-import sys
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 from bench import requests
+from bench.commands import measure
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
@@ -23,14 +21,6 @@ BATCH, BATCH_CONNECTIONS = 100, 16
 BASELINE = "batches of 100"
 WRITE_S_MAX = 3_600.0
 SHUFFLE_PRIME = 7_368_787
-# A child inherits its parent's peak memory, so a small process starts and measures the command.
-_MEASURE = """
-import resource, subprocess, sys
-code = subprocess.call([sys.executable, "-m", "cluster.cli", *sys.argv[1:]])
-peak = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
-print(peak / (2**20 if sys.platform == "darwin" else 2**10))
-sys.exit(code)
-"""
 
 
 async def imports(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
@@ -61,15 +51,10 @@ async def _write(agent: LocalAgent, rows: int) -> float:
 
 
 async def _import(agent: LocalAgent, source: Path, rows: int) -> tuple[float, float]:
-    command = ("board", "import", NEW.name, str(source), "--url", agent.url, "--json")
-    started = time.perf_counter()
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", _MEASURE, *command, stdout=asyncio.subprocess.PIPE
-    )
-    lines = (await process.communicate())[0].splitlines()
-    if process.returncode or json.loads(lines[0])["imported"] != rows:
-        raise LoadError(f"the import failed: {lines}")
-    return time.perf_counter() - started, float(lines[1])
+    run = await measure("board", "import", NEW.name, str(source), "--url", agent.url)
+    if run.output["imported"] != rows:
+        raise LoadError(f"the import failed: {run.output}")
+    return run.seconds, run.peak_mib
 
 
 async def _projection_s(agent: LocalAgent) -> float:
