@@ -36,13 +36,12 @@ from agent.boards.windows.spec import (
     WindowSpec,
     all_series,
     buckets_of,
-    duration_text,
-    parse_duration,
     series_of,
 )
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
 from agent.crdt.result import BEST_OF_MAX
+from agent.durations import duration_text, parse_duration
 from agent.entry import DecimalAmount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
 from agent.limits import BODY_BYTES_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX, WINDOWS_MAX

@@ -8,11 +8,10 @@ import pytest
 from agent.boards.windows.spec import (
     WindowSpec,
     check,
-    duration_text,
     is_sliding,
     name_of_id,
-    parse_duration,
 )
+from agent.durations import duration_text, parse_duration
 from agent.errors import Malformed
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000

@@ -24,12 +24,11 @@ from agent.boards.windows.series import (
     Weekday,
 )
 from agent.boards.windows.zones import DAY_MS, HOUR_MS, is_zone, zone_of
+from agent.durations import DURATION, UNIT_MS, duration_text, parse_duration
 from agent.entry import Whole, rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange
 from agent.limits import TIME_MS_MAX
 
-_UNIT_MS = {"s": 1_000, "m": 60_000, "h": HOUR_MS, "d": DAY_MS}
-_DURATION = re.compile(r"([0-9]{1,9})([smhd])")
 _SEASON = re.compile(r"season:[a-z0-9._-]{1,32}")
 _SLIDING = re.compile(r"last:([1-9][0-9]?)([dh])")
 _SLIDING_MAX = {"d": 92, "h": 72}
@@ -47,7 +46,7 @@ _KEEP_MS = {kind: days * DAY_MS for kind, days in _KEEP_MS.items()}
 
 
 # What the OpenAPI document says of them.
-Duration = Annotated[str, msgspec.Meta(extra_json_schema={"pattern": f"^{_DURATION.pattern}$"})]
+Duration = Annotated[str, msgspec.Meta(extra_json_schema={"pattern": f"^{DURATION.pattern}$"})]
 Moment = Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 
 
@@ -93,26 +92,6 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     def endless(self) -> bool:
         """Whether it takes entries of all times, and never closes."""
         return self.name == "all"
-
-
-def parse_duration(text: str, field: str) -> int:
-    """The milliseconds of a duration such as `90s`, `10m`, `36h` or `8d`.
-
-    Raises:
-        Malformed: not a whole number and a unit.
-    """
-    match = _DURATION.fullmatch(text)
-    if match is None:
-        raise Malformed(
-            f"{field}: {text[:40]!r} is not a duration", hint="for example 90s, 10m, 36h or 8d"
-        )
-    return int(match[1]) * _UNIT_MS[match[2]]
-
-
-def duration_text(ms: int) -> str:
-    """A duration of whole seconds in its greatest whole unit: 600_000 is `10m`."""
-    unit = next((u for u in "dhm" if ms and ms % _UNIT_MS[u] == 0), "s")
-    return f"{ms // _UNIT_MS[unit]}{unit}"
 
 
 def is_sliding(name: str) -> bool:
@@ -377,7 +356,7 @@ def buckets_of(spec: WindowSpec) -> tuple[WindowSpec, int]:
     match = _SLIDING.fullmatch(spec.name)
     assert match is not None, spec.name
     count, name = int(match[1]), "day" if match[2] == "d" else "hour"
-    keep_ms = max(_KEEP_MS[name], count * _UNIT_MS[match[2]] + DAY_MS)
+    keep_ms = max(_KEEP_MS[name], count * UNIT_MS[match[2]] + DAY_MS)
     return _kept(WindowSpec(name, spec.zone, reset_hour=spec.reset_hour), keep_ms), count
 
 

@@ -14,7 +14,8 @@ from agent.boards.groupings import Grouping
 from agent.boards.rules.add_range import AddRange
 from agent.boards.score_format import Column
 from agent.boards.windows.series import Weekday
-from agent.boards.windows.spec import WindowSpec, duration_text, series_of
+from agent.boards.windows.spec import WindowSpec, series_of
+from agent.durations import duration_text
 from agent.entry import Score, rfc3339
 from agent.service.answers import answer_from, time_text
 
