@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import structlog
 
+from agent.backups.schedule import BackupSchedule
 from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.certifier import Certifier
@@ -160,6 +161,7 @@ def assemble(
         collector=collector,
         certifier=certifier,
         redis_scrubber=redis_scrubber,
+        backups=BackupSchedule(config, ring_clock.now_ms, peers.joined, len(shards.local)),
         profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,
@@ -185,6 +187,7 @@ def assemble(
         "redis_scrubber": redis_scrubber.run,
         "gossip": gossip.run,
         "snapshots": snapshots.run,
+        "backups": services.backups.run,
         "cell_scrubber": cell_scrubber.run,
         "auditor": auditor.run,
         "collector": collector.run,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import chain
@@ -19,7 +20,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from agent.data_dir import LEGACY_DATA_DIR, default_data_dir
-from agent.errors import ConfigError
+from agent.durations import parse_duration
+from agent.errors import ConfigError, Malformed
 from agent.limits import AGENT_NAME_BYTES_MAX
 from agent.text_files import TextFileError, parse_toml, read_text
 
@@ -35,6 +37,8 @@ REDIS_SCHEMES = (
     *("unix", "redis", "rediss"),
     *(f"{scheme}+{kind}" for scheme in ("redis", "rediss") for kind in ("sentinel", "cluster")),
 )
+S3 = "s3://"
+S3_URL = re.compile(r"s3://[a-z0-9][a-z0-9.-]*(/[A-Za-z0-9_=-][A-Za-z0-9._=-]*)*/?")
 DEFAULT_PORTS = {"http": "80", "https": "443"}
 Section = TypeVar("Section")
 
@@ -161,6 +165,25 @@ class TlsSection:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupSection:
+    """[backup]: scheduled backups (docs/operations/backups.md)."""
+
+    to: str = ""
+    every: str = "15m"
+    keep: str = "14d"
+
+    @property
+    def every_ms(self) -> int:
+        """The interval between backups."""
+        return parse_duration(self.every, "backup.every")
+
+    @property
+    def keep_ms(self) -> int:
+        """The age at which a backup is deleted."""
+        return parse_duration(self.keep, "backup.keep")
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """One agent's whole configuration."""
 
@@ -174,6 +197,7 @@ class Config:
     auth: AuthSection = field(default_factory=AuthSection)
     api: ApiSection = field(default_factory=ApiSection)
     tls: TlsSection = field(default_factory=TlsSection)
+    backup: BackupSection = field(default_factory=BackupSection)
 
     @property
     def name(self) -> str:
@@ -241,6 +265,9 @@ def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str])
     if config.agent.data_dir is LEGACY_DATA_DIR:
         data_dir = default_data_dir(folder, config.ring.name, config.name)
         config = replace(config, agent=replace(config.agent, data_dir=data_dir))
+    if config.backup.to:
+        to = backup_location("backup.to", config.backup.to, folder)
+        config = replace(config, backup=replace(config.backup, to=to))
     return config
 
 
@@ -290,7 +317,7 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
             value = [item.strip() for item in value.split(",") if item.strip()]
         return msgspec.convert(value, hint, dec_hook=path)
     except (ValueError, RuntimeError) as error:  # RuntimeError: ~user does not exist
-        shown = "" if field_name == "redis.url" else f" {value!r}"  # it may contain a password
+        shown = "" if field_name in ("redis.url", "backup.to") else f" {value!r}"  # a password
         raise ConfigError(field_name, f"invalid value{shown}: {error}") from None
 
 
@@ -330,6 +357,7 @@ def _check(config: Config) -> None:
     _check_origins(config)
     _check_shards(config)
     _check_tls(config)
+    _check_backup(config.backup)
     if config.agent.clock not in ("system", "manual"):
         raise ConfigError(
             "agent.clock", f"expected 'system' or 'manual', got {config.agent.clock!r}"
@@ -415,6 +443,36 @@ def _check_tls(config: Config) -> None:
                     f"{url} must be an https:// URL, because this agent requires TLS",
                     hint="while switching to TLS, set tls.allow_plaintext and leave tls.mutual off",
                 )
+
+
+def _check_backup(backup: BackupSection) -> None:
+    for name, text in (("backup.every", backup.every), ("backup.keep", backup.keep)):
+        with suppress(Malformed):
+            if parse_duration(text, name):
+                continue
+        raise ConfigError(
+            name,
+            f"expected a duration of at least 1s, got {text!r}",
+            hint="for example 90s, 15m, 36h or 14d",
+        )
+    if backup.keep_ms < backup.every_ms:
+        raise ConfigError(
+            "backup.keep", f"must be at least backup.every ({backup.every}), got {backup.keep}"
+        )
+
+
+def backup_location(field_name: str, text: str, folder: Path) -> str:
+    """A valid S3 URL, or an absolute path. The error omits the text, which may have a password."""
+    if S3_URL.fullmatch(text):
+        return text.rstrip("/")
+    if "://" in text or text.lower().startswith("s3:"):
+        raise ConfigError(
+            field_name,
+            "expected a folder or s3://BUCKET/PREFIX, with a prefix from A-Z a-z 0-9 . _ = - /",
+            hint="set credentials and the endpoint with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY"
+            " and AWS_ENDPOINT_URL",
+        )
+    return str(_converted(field_name, text, Path, folder, from_text=True).absolute())
 
 
 def _check_origins(config: Config) -> None:

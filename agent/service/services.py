@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 
 from prometheus_client import CollectorRegistry
 
+from agent.backups.schedule import BackupSchedule
 from agent.finals.certifier import Certifier
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
@@ -67,6 +68,7 @@ class Services(RankServices, Region):
     collector: Collector
     certifier: Certifier
     redis_scrubber: RedisScrubber
+    backups: BackupSchedule
     disk: DiskRoom = field(default_factory=DiskRoom)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)

@@ -50,6 +50,7 @@ from agent.store.schema import (
 )
 from agent.store.tables import Tables
 
+SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while one is being made
 UNREADABLE = "its data cannot be imported"
 REPLAY_CACHE_KIB = 32 * 1024
 COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can be cancelled

@@ -12,13 +12,15 @@ import time
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.errors import StoreError
-from agent.store.committer import Committer
-from agent.store.readers import Readers
-from agent.store.snapshot import SqliteSnapshot
+
+if TYPE_CHECKING:  # they would double the start-up time of each backup process
+    from agent.store.committer import Committer
+    from agent.store.readers import Readers
+    from agent.store.snapshot import SqliteSnapshot
 
 # The reserve is the smaller of these. Each shard has its own journal and write-ahead log.
 RESERVE_BYTES_PER_SHARD, RESERVE_PERCENT = 2**30, 10

@@ -1,0 +1,181 @@
+"""Names the objects of scheduled backups, and finds the complete backups among them.
+
+    RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.backup   shard K (agent/store/archive.py), no lists
+    RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.json     its manifest, written last
+    RING/REGION/finals/NAME.SHA256                    a list of final standings
+
+SCHEDULED is a multiple of `backup.every`, and so the same on all machines. No object ever changes.
+Objects with other names are ignored, and never deleted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from datetime import UTC, datetime
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from agent.backups.bucket import Bucket
+from agent.entry import rfc3339
+from agent.errors import StoreError
+from agent.store.list_folder import FILE_NAME
+
+FORMAT = 1
+LIST_KEY = re.compile(rf"[^/]+/[^/]+/finals/{FILE_NAME.pattern}\.[0-9a-f]{{64}}")
+_PART_KEY = re.compile(
+    r"([^/]+)/([^/]+)/(\d{8}T\d{6}Z)/(0|[1-9]\d?)-of-([1-9]\d?)\.([1-9]\d*)\.([^/]+)\.(backup|json)"
+)
+
+
+class Part(NamedTuple):
+    """One agent's backup of one shard. It has no write from after `taken_ms`."""
+
+    ring: str
+    region: str
+    scheduled_ms: int
+    shard: int
+    shards: int
+    taken_ms: int
+    agent: str
+
+    @property
+    def folder(self) -> str:
+        """The folder with all parts of its backup."""
+        scheduled = datetime.fromtimestamp(self.scheduled_ms // 1_000, UTC)
+        return f"{self.ring}/{self.region}/{scheduled:%Y%m%dT%H%M%SZ}"
+
+    @property
+    def data_key(self) -> str:
+        """The key of its database."""
+        return f"{self.folder}/{self.shard}-of-{self.shards}.{self.taken_ms}.{self.agent}.backup"
+
+    @property
+    def manifest_key(self) -> str:
+        """The key of its manifest."""
+        return self.data_key.removesuffix("backup") + "json"
+
+    def list_key(self, listed: ListFile) -> str:
+        """The key of one of its lists."""
+        return f"{self.ring}/{self.region}/finals/{listed.name}.{listed.sha256}"
+
+
+class ListFile(msgspec.Struct, frozen=True):
+    """A list of final standings. Its file is hashed again only if size or time have changed."""
+
+    name: Annotated[str, msgspec.Meta(pattern=f"^{FILE_NAME.pattern}$")]
+    size_bytes: int
+    modified_ns: int
+    sha256: str
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """What belongs to a part. `sha256` is that of its whole `.backup` object."""
+
+    format: int
+    sha256: str
+    lists: list[ListFile]
+
+
+class Scheduled(NamedTuple):
+    """A complete backup of one region: one part per shard, in their order."""
+
+    parts: tuple[Part, ...]
+
+    @property
+    def region(self) -> str:
+        """Where it was taken."""
+        return self.parts[0].region
+
+    @property
+    def scheduled_ms(self) -> int:
+        """Each part has every write that its agent had at this time."""
+        return self.parts[0].scheduled_ms
+
+    @property
+    def taken_ms(self) -> int:
+        """The time of the backup. It has no later write."""
+        return max(part.taken_ms for part in self.parts)
+
+
+def part_of(key: str) -> Part | None:
+    """The part to which a database or a manifest belongs; None for any other object."""
+    if (match := _PART_KEY.fullmatch(key)) is None:
+        return None
+    ring, region, scheduled, shard, shards, taken, agent, _ = match.groups()
+    try:
+        scheduled_ms = int(datetime.fromisoformat(scheduled).timestamp()) * 1_000
+    except ValueError:
+        return None
+    return Part(ring, region, scheduled_ms, int(shard), int(shards), int(taken), agent)
+
+
+def finished_parts(keys: Collection[str]) -> list[Part]:
+    """The parts that have a database and a manifest, oldest first."""
+    parts = {part for part in map(part_of, keys) if part is not None}
+    finished = (part for part in parts if part.data_key in keys and part.manifest_key in keys)
+    return sorted(finished, key=lambda part: (part.taken_ms, part))
+
+
+def complete_backups(keys: Collection[str]) -> list[Scheduled]:
+    """The backups that cover all shards, oldest first. Of two parts for a shard the older wins."""
+    groups: dict[tuple[str, int], dict[int, Part]] = defaultdict(dict)
+    for part in finished_parts(keys):
+        groups[part.folder, part.shards].setdefault(part.shard, part)
+    backups = (
+        Scheduled(tuple(parts[shard] for shard in range(shards)))
+        for (_, shards), parts in groups.items()
+        if parts.keys() == set(range(shards))
+    )
+    return sorted(backups, key=lambda backup: (backup.taken_ms, backup))
+
+
+def read_manifest(bucket: Bucket, part: Part) -> Manifest:
+    """A part's manifest; StoreError if it is missing, corrupt or from a newer version."""
+    where = f"{bucket.url}: {part.manifest_key}"
+    try:
+        manifest = msgspec.json.decode(b"".join(bucket.read(part.manifest_key)), type=Manifest)
+    except ValueError as error:
+        raise StoreError(f"{where} is corrupt: {error}") from None
+    if manifest.format > FORMAT:
+        raise StoreError(f"{where} was written by a newer version; upgrade first")
+    return manifest
+
+
+def choose(url: str, backups: Iterable[Scheduled], at_ms: int | None) -> Scheduled:
+    """The newest of some ordered backups that has no write from after `at_ms`."""
+    backups = list(backups)
+    earlier = [backup for backup in backups if at_ms is None or backup.taken_ms <= at_ms]
+    if earlier:
+        return earlier[-1]
+    if at_ms is None or not backups:
+        raise StoreError(f"{url}: has no complete backup")
+    raise StoreError(
+        f"{url}: has no backup from {rfc3339(at_ms)} or before; the oldest is from"
+        f" {rfc3339(backups[0].taken_ms)}"
+    )
+
+
+def select(
+    url: str, keys: Collection[str], ring: str | None, region: str | None
+) -> list[Scheduled]:
+    """The complete backups of one ring and, if given, one region.
+
+    Raises:
+        StoreError: the store has backups but none of these, or `ring` is needed to choose.
+    """
+    backups = complete_backups(keys)
+    rings = sorted({backup.parts[0].ring for backup in backups})
+    if rings and (len(rings) > 1 if ring is None else ring not in rings):
+        problem = "has several rings" if ring is None else f"has no backup of ring {ring!r}"
+        raise StoreError(f"{url}: {problem}; its rings are {', '.join(rings)}")
+    backups = [backup for backup in backups if ring in (None, backup.parts[0].ring)]
+    regions = sorted({backup.region for backup in backups})
+    if regions and region not in (None, *regions):
+        raise StoreError(
+            f"{url}: has no complete backup of region {region!r}; choose one of"
+            f" {', '.join(regions)} with --region"
+        )
+    return [backup for backup in backups if region in (None, backup.region)]

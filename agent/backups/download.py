@@ -1,0 +1,123 @@
+"""Reads scheduled backups: verifies them, or turns one into the files of `tallyring backup`."""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import Part, Scheduled, choose, read_manifest, select
+from agent.entry import time_ms
+from agent.errors import Malformed, OutOfRange, StoreError
+from agent.limits import TIME_MS_MAX
+from agent.store.archive import Progress, in_silence, pack, unpack, verify
+
+LATEST = "latest"
+
+
+class Downloaded(NamedTuple):
+    """A scheduled backup on the local disk. With shards, its files are `file`.0, `file`.1, ..."""
+
+    backup: Scheduled
+    file: Path
+
+
+def parse_when(when: str) -> int | None:
+    """The ms since 1970 of an RFC 3339 time; None for `latest`. Raises StoreError."""
+    try:
+        return None if when == LATEST else time_ms(when, TIME_MS_MAX)
+    except (Malformed, OutOfRange):
+        raise StoreError(
+            f"{when[:40]!r} is neither {LATEST!r} nor a time such as 2026-11-30T14:05:00Z"
+        ) from None
+
+
+def download(
+    url: str,
+    when: str,
+    folder: Path,
+    *,
+    ring: str | None = None,
+    region: str | None = None,
+    with_lists: bool = True,
+    progress: Progress = in_silence,
+) -> Downloaded:
+    """Download the newest complete backup that has no write from after `when`.
+
+    Args:
+        when: `latest` or an RFC 3339 time.
+        folder: must exist.
+        ring: needed only if several share the store.
+        region: by default, any.
+
+    Raises:
+        ConfigError: the URL is invalid.
+        StoreError: there is no such backup, it is corrupt, or it cannot be transferred.
+    """
+    at_ms, bucket = parse_when(when), Bucket(url)
+    backup = choose(url, select(url, bucket.objects(), ring, region), at_ms)
+    file = folder / f"{backup.region}-{backup.taken_ms}.backup"
+    for part in backup.parts:
+        target = file if part.shards == 1 else file.with_name(f"{file.name}.{part.shard}")
+        download_part(bucket, part, target, with_lists=with_lists, progress=progress)
+    return Downloaded(backup, file)
+
+
+def download_part(
+    bucket: Bucket,
+    part: Part,
+    target: Path,
+    *,
+    with_lists: bool = True,
+    progress: Progress = in_silence,
+) -> None:
+    """Write one shard's backup file."""
+    manifest = read_manifest(bucket, part)
+    sizes = bucket.objects(part.folder)
+
+    def save(key: str, sha256: str, size_bytes: int, path: Path) -> Path:
+        with path.open("wb") as file:
+            for block in _checked(bucket, key, sha256):
+                file.write(block)
+                progress("download", file.tell(), size_bytes)
+        return path
+
+    try:
+        size_bytes = sizes[part.data_key].size_bytes if part.data_key in sizes else 0
+        save(part.data_key, manifest.sha256, size_bytes, target)
+        if not (with_lists and manifest.lists):
+            return
+        with tempfile.TemporaryDirectory(dir=target.parent) as name:
+            lists = [
+                save(part.list_key(each), each.sha256, each.size_bytes, Path(name, each.name))
+                for each in manifest.lists
+            ]
+            header, database = verify(target, progress)[0], Path(name, "copy.db")
+            unpack(target, header, database, progress)
+            pack(header, database, target, progress, lists)
+    except OSError as error:
+        raise StoreError(f"{target}: cannot be written: {error.strerror or error}") from error
+
+
+def verify_backup(bucket: Bucket, backup: Scheduled, intact: set[str]) -> None:
+    """Check every byte of a backup, except the objects in `intact`, to which it adds its own."""
+    for part in backup.parts:
+        manifest = read_manifest(bucket, part)
+        digests = {part.list_key(each): each.sha256 for each in manifest.lists}
+        for key, sha256 in {part.data_key: manifest.sha256, **digests}.items():
+            if key not in intact:
+                for _ in _checked(bucket, key, sha256):
+                    pass
+                intact.add(key)
+
+
+def _checked(bucket: Bucket, key: str, sha256: str) -> Iterator[bytes]:
+    digest = hashlib.sha256()
+    for block in bucket.read(key):
+        digest.update(block)
+        yield block
+    if digest.hexdigest() != sha256:
+        raise StoreError(f"{bucket.url}: {key} is truncated or corrupt (checksum mismatch)")

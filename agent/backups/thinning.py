@@ -1,0 +1,67 @@
+"""Decides which of a region's backups to delete. Agents that do so concurrently agree."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from agent.backups.bucket import Bucket, Stored
+from agent.backups.catalog import (
+    LIST_KEY,
+    complete_backups,
+    finished_parts,
+    part_of,
+    read_manifest,
+)
+
+HOUR_MS, DAY_MS = 3_600_000, 86_400_000
+ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS
+
+
+def kept_times(times_ms: Collection[int], now_ms: int, keep_ms: int) -> set[int]:
+    """All recent times, then the first of each hour, then of each day; and always the newest."""
+    first: dict[tuple[int, int], int] = {}
+    for time_ms in sorted(times_ms):
+        if (age_ms := now_ms - time_ms) <= keep_ms:
+            period_ms = 1 if age_ms <= ALL_MS else HOUR_MS if age_ms <= HOURLY_MS else DAY_MS
+            first.setdefault((period_ms, time_ms // period_ms), time_ms)
+    return {*first.values(), max(times_ms)}
+
+
+def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
+    """The databases and manifests to delete, manifests first.
+
+    A partial backup may still be completed until there is a newer complete one, or it is too old.
+    """
+    times_ms = {each.scheduled_ms for each in complete_backups(keys) if each.scheduled_ms <= now_ms}
+    kept = kept_times(times_ms, now_ms, keep_ms) if times_ms else set()
+    pending_ms = max([now_ms - keep_ms, *times_ms])
+    expired = (
+        key
+        for key in keys
+        if (part := part_of(key)) and part.scheduled_ms < pending_ms
+        if part.scheduled_ms not in kept
+    )
+    return sorted(expired, key=lambda key: (not key.endswith(".json"), key))
+
+
+def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
+    """Delete a region's expired backups, and the lists that only they used."""
+    objects = bucket.objects(prefix)
+    # An agent whose clock is far ahead must not expire everything.
+    now_ms = min(now_ms, max((each.written_ms for each in objects.values()), default=0))
+    bucket.delete(expired_keys(objects, now_ms, keep_ms))
+    bucket.delete(_unused_lists(bucket, bucket.objects(prefix), now_ms - keep_ms))
+    bucket.delete_unfinished(prefix, now_ms - keep_ms)
+
+
+def _unused_lists(bucket: Bucket, objects: Mapping[str, Stored], before_ms: int) -> list[str]:
+    """A newer list may belong to a manifest that another agent has yet to write."""
+    unused = {
+        key
+        for key, stored in objects.items()
+        if LIST_KEY.fullmatch(key) and stored.written_ms < before_ms
+    }
+    for part in reversed(finished_parts(objects)):
+        if unused and part.shard == 0:
+            unused -= {part.list_key(each) for each in read_manifest(bucket, part).lists}
+    return sorted(unused)

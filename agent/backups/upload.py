@@ -1,0 +1,204 @@
+"""Backs up one shard for one scheduled time, in a process of its own with the lowest priority.
+
+    python -m agent.backups.upload
+
+The agent writes a `Task` to its standard input, and reads a `Report` per line. The process exits
+when its input is closed, so it does not outlive the agent.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+from typing import IO
+
+import msgspec
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import (
+    FORMAT,
+    ListFile,
+    Manifest,
+    Part,
+    complete_backups,
+    finished_parts,
+    read_manifest,
+)
+from agent.backups.thinning import thin
+from agent.errors import ConfigError, StoreError
+from agent.store.backup import SCHEDULED_FOLDER, write_backup
+from agent.store.disk_room import missing_bytes
+from agent.store.list_folder import list_files, lists_folder
+from agent.store.lock import make_folder, sync_file
+
+ROOM_FACTOR = 2  # a copy of the database, and the compressed file
+POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
+
+
+class Task(msgspec.Struct, frozen=True):
+    """One backup to make. `part.taken_ms` is the agent's time at the system time `started_s`."""
+
+    url: str
+    part: Part
+    started_s: float
+    database: str
+    every_ms: int
+    keep_ms: int
+    free_min_bytes: int
+    local_shards: int
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The time of the region's newest complete backup, or why the task failed."""
+
+    taken_ms: int | None = None
+    error: str = ""
+
+
+class Upload:
+    """Carries out a task. Its methods raise StoreError or OSError."""
+
+    def __init__(self, task: Task, report: Callable[[Report], object]) -> None:
+        self._task, self._report, self._part = task, report, task.part
+        self._database = Path(task.database)
+        self._scratch = self._database.parent / SCHEDULED_FOLDER
+        self._prefix = f"{task.part.ring}/{task.part.region}"
+        self._began_s = time.monotonic() - (time.time() - task.started_s)
+        if Path(task.url).is_absolute():
+            make_folder(Path(task.url))
+        self._bucket = Bucket(task.url)
+
+    def run(self) -> None:
+        """Upload this shard unless that is done, wait for the other shards, and thin."""
+        keys = self._bucket.objects(self._prefix)
+        self._report_newest(keys)
+        me = self._part.agent, self._part.shard, self._part.shards
+        own = [each for each in finished_parts(keys) if (each.agent, each.shard, each.shards) == me]
+        try:
+            if all(each.scheduled_ms != self._part.scheduled_ms for each in own):
+                self._upload(keys, own[-1] if own else None)
+            self._wait_for_other_shards()
+        except StoreError:
+            with suppress(StoreError):  # a full store needs it most
+                self._thin()
+            raise
+        self._thin()
+
+    def _now_ms(self) -> int:
+        return self._part.taken_ms + round((time.monotonic() - self._began_s) * 1_000)
+
+    def _thin(self) -> None:
+        if self._part.shard == 0:
+            thin(self._bucket, self._prefix, self._now_ms(), self._task.keep_ms)
+
+    def _report_newest(self, keys: Collection[str]) -> bool:
+        """Report the newest complete backup among some objects; returns whether there is one."""
+        backups = [each for each in complete_backups(keys) if each.scheduled_ms <= self._now_ms()]
+        if backups:
+            self._report(Report(backups[-1].taken_ms))
+        return bool(backups)
+
+    def _wait_for_other_shards(self) -> None:
+        pause_s, next_ms = POLL_MIN_S, self._part.scheduled_ms + self._task.every_ms
+        while not self._report_newest(self._bucket.objects(self._part.folder)):
+            if (left_s := (next_ms - self._now_ms()) / 1_000) <= 0:
+                return
+            time.sleep(min(pause_s, left_s))
+            pause_s = min(2 * pause_s, POLL_MAX_S)
+
+    def _upload(self, keys: Collection[str], previous: Part | None) -> None:
+        shutil.rmtree(self._scratch, ignore_errors=True)
+        self._require_room(ROOM_FACTOR * self._database.stat().st_size)
+        self._scratch.mkdir()
+        file = self._scratch / "shard"
+        try:
+            write_backup(
+                self._database, file, self._now_ms(), progress=self._rest, with_lists=False
+            )
+            part = self._part._replace(taken_ms=self._now_ms())
+            with file.open("rb") as content:
+                sha256 = _sha256(content)
+                self._write(part.data_key, content)
+        finally:
+            shutil.rmtree(self._scratch, ignore_errors=True)
+        # After the database, because a list exists before its certificate.
+        lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
+        self._bucket.write(part.manifest_key, msgspec.json.encode(Manifest(FORMAT, sha256, lists)))
+
+    def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:
+        known = {}
+        if previous is not None:
+            with suppress(StoreError):  # it only saves hashing
+                lists = read_manifest(self._bucket, previous).lists
+                known = {(each.name, each.size_bytes, each.modified_ns): each for each in lists}
+        for path in list_files(lists_folder(self._database)):
+            # Only a list that was never certified can be deleted meanwhile.
+            with suppress(FileNotFoundError), path.open("rb") as content:
+                status = os.fstat(content.fileno())
+                version = path.name, status.st_size, status.st_mtime_ns
+                listed = known.get(version) or ListFile(*version, _sha256(content))
+                if (key := self._part.list_key(listed)) not in keys:
+                    self._write(key, content)
+                yield listed
+
+    def _write(self, key: str, content: IO[bytes]) -> None:
+        folder = self._bucket.folder
+        if folder is not None and folder.stat().st_dev == self._database.stat().st_dev:
+            self._require_room(os.fstat(content.fileno()).st_size)
+        self._bucket.write(key, content)
+
+    def _require_room(self, size_bytes: int) -> None:
+        task, folder = self._task, self._database.parent
+        if missing := missing_bytes(folder, task.free_min_bytes, task.local_shards, size_bytes):
+            raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
+
+    def _rest(self, _stage: str, _done: int, _total: int) -> None:
+        """Sync after each step, because clients' writes would wait for one large sync."""
+        began_s = time.monotonic()
+        for path in self._scratch.iterdir():
+            with path.open("rb") as file:
+                sync_file(file.fileno(), data_only=True)
+        time.sleep(time.monotonic() - began_s)
+
+
+def _sha256(content: IO[bytes]) -> str:
+    digest = hashlib.sha256()
+    while block := content.read(2**20):
+        digest.update(block)
+    content.seek(0)
+    return digest.hexdigest()
+
+
+def _exit_with_agent() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)
+
+
+def _print(report: Report) -> None:
+    os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
+
+
+def main() -> int:
+    """Carry out the task on standard input; returns the exit code."""
+    os.nice(19)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    task = msgspec.json.decode(sys.stdin.readline(), type=Task)
+    Thread(target=_exit_with_agent, daemon=True).start()
+    try:
+        Upload(task, _print).run()
+    except (ConfigError, StoreError, OSError) as error:
+        _print(Report(error=str(error)))
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
