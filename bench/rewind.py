@@ -23,7 +23,7 @@ GOOD, BAD = 42, 1_000_000
 
 
 async def rewind(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Time a dry run and the rewind, from unpacking both backups until Redis has every score."""
+    """Time the rewind, from unpacking both backups until Redis has every score."""
     members = scale.population
     async with LocalRing(("bench",), folder=folder / "ring") as ring:
         agent = ring["bench"]
@@ -33,14 +33,13 @@ async def rewind(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             await _add_to_all(agent, members, amount)
             line += [option, str(folder / f"{amount}.backup")]
             await measure("backup", line[-1], "--config", str(agent.config))
-        dry_run, run = await measure(*line, "--dry-run"), await measure(*line)
+        run = await measure(*line)
         seconds = run.seconds + await _projection_s(agent)
         top = (await measure("top", BOARD.name, "--url", agent.url)).output["entries"][0]
     if (run.output["windows"][0]["counts"]["rewound"], top["score"]) != (members, GOOD):
         raise LoadError(f"the rewind is incomplete: {run.output}")
-    yield Figure(f"dry run of a rewind of {members:,} members", "s", (dry_run.seconds,))
     yield Figure(f"rewind of {members:,} members", "s", (seconds,))
-    peak_mib = (max(dry_run.peak_mib, run.peak_mib),)
+    peak_mib = (run.peak_mib,)
     yield Figure("peak memory of the rewind command", "MiB", peak_mib, Aim(200, at_least=False))
 
 

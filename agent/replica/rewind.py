@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ReadSet, Standing
+from agent.boards.rules.best_latest import Register
 from agent.boards.rules.rewind import Cells, Interval, Plan, plan
-from agent.crdt.adjustment import OFFSET_MAX, Adjustment, baseline_of
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, OFFSET_MAX, Adjustment
 from agent.crdt.cell import MemberKey, Value
-from agent.crdt.total import total_of
+from agent.crdt.discount import is_discount
+from agent.crdt.total import Total, total_of
 from agent.entry import rfc3339
 from agent.errors import Conflict, OutOfRange
 from agent.limits import SCORE_MAX
@@ -70,57 +73,79 @@ class Rewind(Operation):
         rule, counts = board.scoring, Counter[str]()
         from_text, to_text = rfc3339(self.interval.from_ms), rfc3339(self.interval.to_ms)
         reason, by = f"rewind of {from_text} to {to_text}", author(batch.state, self.by)
-        changes: list[tuple[bytes, Standing | None, Standing | None]] = []
-        updates: list[tuple[MemberKey, Adjustment, Cells, Cells]] = []
+        updates: list[_Update] = []
         for member, (start, end) in self.members.items():
             if batch.erased(member):
                 counts["erased"] += 1
                 continue
             rows = batch.rows_of((self.space, member, b""))
-            live = {row.slot: row.value for row in rows if row.slot[0] in rule.kinds}
+            live = {row[2]: row[3:6] for row in rows if row[2][0] in rule.kinds}
             planned = plan(rule, self.interval, start, end, live)
-            if not isinstance(planned, Plan):
-                counts[planned] += 1
-                continue
-            correction = planned.correction._replace(accepted_ms=batch.now_ms, reason=reason, by=by)
-            writes = _writes(batch, board, planned._replace(correction=correction), end)
-            cells = live | writes
-            before, after = rule.standing_of(live.items()), rule.standing_of(cells.items())
-            if before != after:
-                counts["removed" if after is None else "rewound"] += 1
-                changes.append((member, before, after))
+            if isinstance(planned, Plan):
+                correction = planned.correction._replace(
+                    accepted_ms=batch.now_ms, reason=reason, by=by
+                )
+                update = _update(batch, board, (self.space, member), correction, planned, live)
+                counts[update.outcome] += 1
+                updates.append(update)
             else:
-                counts["already_rewound" if planned.is_repeat else "superseded"] += 1
-            updates.append(((self.space, member), correction, writes, cells))
+                counts[planned] += 1
         if updates and not self.dry_run:
-            mark_board(batch, board, removal=any(each[1].target is None for each in updates))
-            for update in updates:
-                _write(batch, board, *update)
-        return Rewound(counts, changes)
+            _write(batch, board, updates)
+        changed = (each for each in updates if each.before != each.after)
+        return Rewound(counts, [(each.owner[1], each.before, each.after) for each in changed])
 
 
-def _writes(batch: WriteBatch, board: Board, planned: Plan, end: Cells) -> dict[bytes, Value]:
-    """The cells to write, in order: an entry precedes its correction in the log."""
-    correction, entry, is_repeat = planned
-    if abs(correction.score) > SCORE_MAX or abs(correction.offset) > OFFSET_MAX:
-        raise OutOfRange("out_of_range", "a total is too large to correct", field="members")
-    if board.scoring.register is None:
-        correction = with_baseline(batch.state, board, correction, baseline_of(end.items()))
-    writes = {} if entry is None else {correction.since_slot: entry}
-    return writes if is_repeat else writes | {adjustment_slot(board): correction.pack()}
+class _Update(NamedTuple):
+    """What a rewind writes for one member, and its effect. Only `sum` boards have a `total`."""
+
+    owner: MemberKey
+    correction: Adjustment
+    is_repeat: bool
+    entry: Value | None
+    total: Total | None
+    before: Standing | None
+    after: Standing | None
+
+    @property
+    def outcome(self) -> str:
+        if self.before == self.after:
+            return "already_rewound" if self.is_repeat else "superseded"
+        return "removed" if self.after is None else "rewound"
 
 
-def _write(
+def _update(
     batch: WriteBatch,
     board: Board,
     owner: MemberKey,
     correction: Adjustment,
-    writes: Cells,
-    cells: Cells,
-) -> None:
-    for slot, value in writes.items():
-        batch.write((*owner, slot), value)
-    if board.scoring.register is None:
-        batch.totals[owner] = total_of(cells.items())
-    else:  # all of the member's cells are loaded, so projection need not look for this one
-        batch.loaded.cells.setdefault((*owner, correction.since_slot), None)
+    planned: Plan,
+    live: Cells,
+) -> _Update:
+    if abs(correction.score) > SCORE_MAX or abs(correction.offset) > OFFSET_MAX:
+        raise OutOfRange("out_of_range", "a total is too large to correct", field="members")
+    rule, entry, total = board.scoring, planned.entry, None
+    if isinstance(rule, Register):
+        cells = {**live, correction.since_slot: entry} if entry else live
+        before, after = rule.standing_from(live.get), rule.adjusted(correction, cells.get)
+    else:
+        bare = correction
+        correction = with_baseline(batch.state, board, bare, planned.baseline)
+        # A baseline is slow to decode, and matters only to discounts.
+        counted = correction if any(map(is_discount, live)) else bare
+        total = total_of({**live, ADJUSTMENT_SLOT: counted.pack()}.items())
+        before, after = rule.standing(batch.total(owner)), rule.standing(total)
+    return _Update(owner, correction, planned.is_repeat, entry, total, before, after)
+
+
+def _write(batch: WriteBatch, board: Board, updates: list[_Update]) -> None:
+    mark_board(batch, board, removal=any(each.correction.target is None for each in updates))
+    for owner, correction, is_repeat, entry, total, _, _ in updates:
+        if total is None:  # all of the member's cells are loaded, which saves a later lookup
+            batch.loaded.cells.setdefault((*owner, correction.since_slot), None)
+        else:
+            batch.totals[owner] = total
+        if entry is not None:
+            batch.write((*owner, correction.since_slot), entry)
+        if not is_repeat:
+            batch.write((*owner, adjustment_slot(board)), correction.pack())

@@ -39,10 +39,13 @@ class CellsAnswer(msgspec.Struct):
     """A page of one shard's members in a window, ordered bytewise by name.
 
     `space` identifies the window's storage, and `read_ms` is the agent's clock before the read.
+    `backup_to` is the location of its scheduled backups, or empty.
     `next` is null after the last page. Binary values are base64-encoded in JSON.
     """
 
     ring: str
+    region: str
+    backup_to: str
     shards: int
     space: bytes
     read_ms: int
@@ -79,10 +82,17 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
         for name, cells in page
         if not state.erased.closed(name)
     ]
-    following = page[-1][0].decode() if page else None
-    lag_ms = services.freshness.of(state).max_lag_ms
-    ring, shards = ring_name(services.config.ring.name), services.shards.count
-    return CellsAnswer(ring, shards, placed.space, now_ms, members, following, lag_ms)
+    return CellsAnswer(
+        ring=ring_name(services.config.ring.name),
+        region=services.config.agent.region,
+        backup_to=services.config.backup.to,
+        shards=services.shards.count,
+        space=placed.space,
+        read_ms=now_ms,
+        members=members,
+        next=page[-1][0].decode() if page else None,
+        max_lag_ms=services.freshness.of(state).max_lag_ms,
+    )
 
 
 class RewindMember(msgspec.Struct, forbid_unknown_fields=True, gc=False):

@@ -12,18 +12,28 @@ from cluster.commands.terminal import dry_run_option, yes_option
 
 @click.command(
     short_help="Undo what changed between two backups.",
-    epilog="Example: tallyring board rewind xp --from before.backup --to after.backup --dry-run",
+    epilog="Example: tallyring board rewind xp --from 2026-11-30T14:00:00Z --dry-run",
 )
 @click.argument("board")
 @click.option(
     "--from", "start", required=True, metavar="BACKUP", help="Backup from before the bad entries."
 )
 @click.option("--to", "end", metavar="BACKUP", help="Backup from after them. Default: now.")
+@click.option(
+    "--backups",
+    "backups_url",
+    metavar="URL",
+    help="Location of the scheduled backups. Default: the agent's backup.to.",
+)
+@click.option("--region", help="Region whose scheduled backups to use. Default: the agent's.")
 @dry_run_option
 @yes_option
 @api_options
 def rewind(api: Api, **options: Any) -> None:
     """Remove what changed on BOARD between two backups, in every region, while it keeps running.
+
+    BACKUP is a file, or an RFC 3339 time that selects the nearest scheduled backup outside the
+    interval.
 
     Results before and after the interval stay; good results within it are removed too. Repeating
     the command, in any region, changes nothing twice; run an interrupted rewind again to finish it.

@@ -22,6 +22,7 @@ from agent.crdt.adjustment import (
     OVERLAY_SLOT,
     Action,
     Adjustment,
+    Baseline,
     adjustment_in,
     baseline_of,
 )
@@ -62,11 +63,17 @@ class Interval(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What to write: a correction, and on `best` and `latest` boards the entry that follows it."""
+    """What to write.
+
+    entry: on `best` and `latest` boards, the entry that counts after the correction.
+    is_repeat: the correction is already stored.
+    baseline: on `sum` boards, the counters that the correction cancels.
+    """
 
     correction: Adjustment
     entry: Value | None = None
     is_repeat: bool = False
+    baseline: Baseline = ()
 
 
 def plan(
@@ -140,7 +147,9 @@ def _subtract(correction: Adjustment, end: Cells, live: Cells) -> Plan:
     ):
         action = Action.RETURNED
     offset = correction.score - (counted.score if counted else 0)
-    return Plan(correction._replace(action=action, offset=offset))
+    return Plan(
+        correction._replace(action=action, offset=offset), baseline=baseline_of(end.items())
+    )
 
 
 def _with_live_discounts(start: Cells, live: Cells) -> Cells:
@@ -198,7 +207,9 @@ def _entries_since(rule: Register, cells: Cells, since_ms: int) -> list[Value]:
 def _with_earlier_rewind(rule: ScoringRule, start: Cells, known: Adjustment, live: Cells) -> Cells:
     """The start as if the rewind of an earlier interval had been applied by then."""
     if not isinstance(rule, Register):
-        return {**start, ADJUSTMENT_SLOT: live[ADJUSTMENT_SLOT]}
+        if known.target is None and known.baseline == baseline_of(start.items()):
+            known = known._replace(action=Action.REMOVED)  # no entry had followed it yet
+        return {**start, ADJUSTMENT_SLOT: known.pack()}
     cells = {**start, OVERLAY_SLOT: live[OVERLAY_SLOT]}
     entries = _entries_since(rule, start, known.at_ms + 1)
     restored = live.get(known.since_slot)

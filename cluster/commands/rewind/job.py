@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from agent.entry import rfc3339
-from agent.limits import AHEAD_MS_MAX, REWIND_MEMBERS_MAX
+from agent.limits import REWIND_MEMBERS_MAX
 from agent.shards import shard_of
 from cluster.commands.api import Api, segment
 from cluster.commands.rewind.states import BackupState, Cell, LiveState
-from cluster.commands.rewind.windows import Skipped, is_sliding, list_windows, skipped, was_open
+from cluster.commands.rewind.windows import Skipped, is_sliding, skipped, was_open
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.commands.transfer.sending import pipelined, wait_for_ranks
@@ -84,16 +84,10 @@ class RewindJob:
 
     def run(self, progress: Progress, *, dry_run: bool) -> Summary:
         """Rewind every open window, or raise CommandError."""
-        windows = list_windows(self.api, self.board)
-        stored = [each["window"] for each in windows if not is_sliding(each)]
-        if not stored:
-            remedy = skipped(self.board, "", "sliding").remedy if windows else ""
-            raise CommandError(f"board {self.board!r} has no window that can be rewound", remedy)
-        live = LiveState(self.api, self.board, stored[0])
-        self._check(live)
+        live = LiveState(self.api, self.board)
         from_ms, to_ms = self.start.time_ms, (self.end or live).time_ms
         summary = Summary(self.board, rfc3339(from_ms), rfc3339(to_ms), dry_run)
-        windows = [each for each in windows if was_open(each, from_ms, to_ms)]
+        windows = [each for each in live.windows if was_open(each, from_ms, to_ms)]
         if self.end is None and self._has_finished(live, windows):
             summary.already_finished = True
             return summary
@@ -106,18 +100,6 @@ class RewindJob:
         if self.end is None:
             self._finish(live, summary)
         return summary
-
-    def _check(self, live: LiveState) -> None:
-        for option, state in (("--from", self.start), ("--to", self.end)):
-            if state is not None and state.ring != live.ring:
-                raise CommandError(
-                    f"{option}: the backup is from ring {state.ring!r}, not {live.ring!r}"
-                )
-            if state is not None and state.time_ms > live.time_ms + AHEAD_MS_MAX:
-                raise CommandError(
-                    f"{option}: the backup was taken at {rfc3339(state.time_ms)}, but the agent's"
-                    f" clock shows {rfc3339(live.time_ms)}"
-                )
 
     def _has_finished(self, live: LiveState, windows: list[dict[str, Any]]) -> bool:
         shard = shard_of(self._marker.encode(), live.shards)

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import ExitStack
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
 from agent.entry import rfc3339
+from agent.limits import AHEAD_MS_MAX
 from cluster.commands.api import Api, segment
+from cluster.commands.rewind.backups import Backups
 from cluster.commands.rewind.job import RewindJob, Summary
 from cluster.commands.rewind.report import report
-from cluster.commands.rewind.states import BackupState
+from cluster.commands.rewind.states import BackupState, LiveState
 from cluster.commands.rewind.windows import check_rule
 from cluster.commands.terminal import (
     CommandError,
     confirm,
-    file_errors,
     is_interactive,
     plural,
     progress_bar,
@@ -32,15 +31,27 @@ REMEDIES = {
 }
 
 
-def run_rewind(api: Api, board: str, start: str, end: str | None, dry_run: bool, yes: bool) -> None:
+def run_rewind(
+    api: Api,
+    board: str,
+    start: str,
+    end: str | None,
+    backups_url: str | None,
+    region: str | None,
+    dry_run: bool,
+    yes: bool,
+) -> None:
     """Run the command."""
     shown = api.get(f"/v1/boards/{segment(board)}")
     definition = shown["definition"]
     check_rule(board, definition)
+    live = LiveState(api, board)
     with ExitStack() as stack:
-        first = _open(stack, start, board)
-        last = None if end is None else _open(stack, end, board)
-        _check_backups(shown, first, last)
+        url = backups_url or live.backups_url
+        backups = Backups(stack, board, url, live.ring, region or live.region)
+        first = backups.open("--from", start)
+        last = None if end is None else backups.open("--to", end)
+        _check_backups(shown, live, first, last)
         job = RewindJob(api, board, first, last)
         if not (dry_run or yes) and is_interactive(api.as_json):
             planned = _run(job, dry_run=True)
@@ -57,16 +68,9 @@ def run_rewind(api: Api, board: str, start: str, end: str | None, dry_run: bool,
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, **asdict(summary)})
 
 
-def _open(stack: ExitStack, backup: str, board: str) -> BackupState:
-    try:
-        with file_errors(), progress_bar() as progress:
-            return BackupState(stack, Path(backup), board, progress)
-    except (OSError, sqlite3.Error) as error:
-        hint = "set TMPDIR to a directory with room for both databases"
-        raise CommandError(f"cannot unpack {backup}: {error}", hint) from None
-
-
-def _check_backups(shown: dict[str, Any], first: BackupState, last: BackupState | None) -> None:
+def _check_backups(
+    shown: dict[str, Any], live: LiveState, first: BackupState, last: BackupState | None
+) -> None:
     if last is not None and last.time_ms <= first.time_ms:
         raise CommandError(
             f"--to: the backup of {rfc3339(last.time_ms)} is not later than that of --from,"
@@ -75,7 +79,18 @@ def _check_backups(shown: dict[str, Any], first: BackupState, last: BackupState 
     if last is not None and last.board is None:
         raise CommandError(f"--to: the backup has no board {shown['board']!r}")
     for option, state in (("--from", first), ("--to", last)):
-        if state and state.board and state.board.generation != shown["generation"]:
+        if state is None:
+            continue
+        if state.ring != live.ring:
+            raise CommandError(
+                f"{option}: the backup is from ring {state.ring!r}, not {live.ring!r}"
+            )
+        if state.time_ms > live.time_ms + AHEAD_MS_MAX:
+            raise CommandError(
+                f"{option}: the backup was taken at {rfc3339(state.time_ms)}, but the agent's"
+                f" clock shows {rfc3339(live.time_ms)}"
+            )
+        if state.board and state.board.generation != shown["generation"]:
             raise CommandError(
                 f"{option}: the backup has generation {state.board.generation} of the board, but"
                 f" the agent has {shown['generation']}; a rewind cannot cross a reset",

@@ -23,6 +23,7 @@ from agent.store.archive import Backup
 from agent.store.backup import opened
 from agent.store.tables import Tables
 from cluster.commands.api import Api, segment
+from cluster.commands.rewind.windows import SLIDING_REMEDY, is_sliding, list_windows
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.retries import Progress, with_retries
 
@@ -96,14 +97,22 @@ def _open_shards(stack: ExitStack, path: Path, progress: Progress) -> list[tuple
 class LiveState:
     """One board on the running agent. Each page is as of the moment it is read.
 
-    window: any window that is not sliding.
+    windows: as the API lists them.
+    backups_url: the agent's `backup.to`; empty if it has none.
     lag_ms: the greatest replication lag of the pages so far; infinite if it was unknown.
     """
 
-    def __init__(self, api: Api, board: str, window: str) -> None:
+    def __init__(self, api: Api, board: str) -> None:
+        self.windows = list_windows(api, board)
+        stored = [each["window"] for each in self.windows if not is_sliding(each)]
+        if not stored:
+            remedy = SLIDING_REMEDY if self.windows else ""
+            raise CommandError(f"board {board!r} has no window that can be rewound", remedy)
         self._get = partial(api.get, f"/v1/boards/{segment(board)}/cells")
-        page = self._page(window, 0)
+        page = self._page(stored[0], 0)
         self.ring: str = page["ring"]
+        self.region: str = page["region"]
+        self.backups_url: str = page["backup_to"]
         self.shards: int = page["shards"]
         self.time_ms: int = page["read_ms"]
         self.lag_ms = 0.0

@@ -12,6 +12,8 @@ from agent.limits import AHEAD_MS_MAX, PAGE_MEMBERS_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError
 
+SLIDING_REMEDY = "ban the affected members until the entries have left the window"
+
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
@@ -67,8 +69,7 @@ def was_open(window: dict[str, Any], from_ms: int, to_ms: int) -> bool:
 def skipped(board: str, window: str, state: str) -> Skipped:
     """Explain a window that is `sliding`, or whose state is not `open`."""
     if state == "sliding":
-        remedy = "wait until the entries slide out, and ban the affected members until then"
-        return Skipped(window, state, remedy)
+        return Skipped(window, state, SLIDING_REMEDY)
     command = f"tallyring certify {board} {shlex.quote(window)} --revise"
     remedy = f"ban the affected members; to leave them out of final standings, then run: {command}"
     return Skipped(window, state if state == "certified" else "closed", remedy)
