@@ -30,17 +30,14 @@ def kept_times(times_ms: Collection[int], now_ms: int, keep_ms: int) -> set[int]
 def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
     """The databases and manifests to delete, manifests first.
 
-    A partial backup may still be completed until there is a newer complete one, or it is too old.
+    A partial backup may still be completed if it is recent or the newest, and no complete one is
+    newer.
     """
+    scheduled_ms = {key: part.scheduled_ms for key in keys if (part := part_of(key))}
     times_ms = {each.scheduled_ms for each in complete_backups(keys) if each.scheduled_ms <= now_ms}
     kept = kept_times(times_ms, now_ms, keep_ms) if times_ms else set()
-    pending_ms = max([now_ms - keep_ms, *times_ms])
-    expired = (
-        key
-        for key in keys
-        if (part := part_of(key)) and part.scheduled_ms < pending_ms
-        if part.scheduled_ms not in kept
-    )
+    pending_ms = max([min(now_ms - ALL_MS, max(scheduled_ms.values(), default=0)), *times_ms])
+    expired = (key for key, ms in scheduled_ms.items() if ms < pending_ms and ms not in kept)
     return sorted(expired, key=lambda key: (not key.endswith(".json"), key))
 
 

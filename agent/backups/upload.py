@@ -124,13 +124,13 @@ class Upload:
                 self._database, file, self._now_ms(), progress=self._rest, with_lists=False
             )
             part = self._part._replace(taken_ms=self._now_ms())
+            # After the database is copied, because a list exists before its certificate.
+            lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
             with file.open("rb") as content:
                 sha256 = _sha256(content)
                 self._write(part.data_key, content)
         finally:
             shutil.rmtree(self._scratch, ignore_errors=True)
-        # After the database, because a list exists before its certificate.
-        lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
         self._bucket.write(part.manifest_key, msgspec.json.encode(Manifest(FORMAT, sha256, lists)))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:

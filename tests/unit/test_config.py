@@ -167,3 +167,36 @@ def test_the_working_directory_is_used_only_if_it_holds_this_agents_database(
     assert explicit.agent.data_dir == Path("/nowhere/data")
     Path("agent.toml").write_text(MINIMAL)
     assert not load(Path("agent.toml"), {}).warnings
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("every", "0s"),
+        ("every", "15"),
+        ("every", 15),
+        ("keep", "2 weeks"),
+        ("keep", "10m"),
+        ("to", "gs://bucket"),
+        ("to", "s3://"),
+        ("to", "s3:/bucket"),
+        ("to", "s3://bucket/a/../b"),
+        ("to", "s3://key:hunter2@bucket/prefix"),
+        ("to", "s3://bucket?secret=hunter2"),
+        ("to", ["hunter2"]),
+    ],
+)
+def test_invalid_backup_settings_are_named_without_credentials(setting, value):
+    with pytest.raises(ConfigError) as raised:
+        _parsed(backup={setting: value})
+    assert raised.value.field == f"backup.{setting}"
+    assert "hunter2" not in str(raised.value)
+
+
+def test_backup_settings_come_from_the_file_and_the_environment():
+    assert _parsed(backup={"to": "backups"}).backup.to == "/nowhere/backups"
+    document = {"agent": {"region": "eu"}, "ring": {"name": "r", "secret_file": "s"}}
+    environ = {"TALLYRING_BACKUP_TO": "s3://bucket/a/b/", "TALLYRING_BACKUP_EVERY": "1h"}
+    backup = parse(document, Path("/nowhere"), environ).backup
+    assert (backup.to, backup.every_ms) == ("s3://bucket/a/b", 3_600_000)
+    assert backup.keep_ms == 14 * 86_400_000
