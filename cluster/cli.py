@@ -46,6 +46,7 @@ COMMANDS = {
         "ring": ("ring.ring", "Inspect and manage the ring's agents."),
         "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
         "backup": ("backup.backup", "Back up a running or stopped agent."),
+        "backups": ("backups.backups", "List and verify scheduled backups."),
         "restore": ("restore.restore", "Restore an agent's database from a backup."),
         "import": ("import_cells.import_cells", "Import unreplicated data from a removed agent."),
         "size": ("size.size", "Estimate the shards and machines needed per region."),

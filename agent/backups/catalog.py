@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 from typing import Annotated, NamedTuple
 
@@ -144,9 +144,8 @@ def read_manifest(bucket: Bucket, part: Part) -> Manifest:
     return manifest
 
 
-def choose(url: str, backups: Iterable[Scheduled], at_ms: int | None) -> Scheduled:
+def choose(url: str, backups: Sequence[Scheduled], at_ms: int | None) -> Scheduled:
     """The newest of some ordered backups that has no write from after `at_ms`."""
-    backups = list(backups)
     earlier = [backup for backup in backups if at_ms is None or backup.taken_ms <= at_ms]
     if earlier:
         return earlier[-1]

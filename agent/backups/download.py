@@ -14,6 +14,7 @@ from agent.entry import time_ms
 from agent.errors import Malformed, OutOfRange, StoreError
 from agent.limits import TIME_MS_MAX
 from agent.store.archive import Progress, in_silence, pack, unpack, verify
+from agent.store.lock import make_folder
 
 LATEST = "latest"
 
@@ -49,7 +50,6 @@ def download(
 
     Args:
         when: `latest` or an RFC 3339 time.
-        folder: must exist.
         ring: needed only if several share the store.
         region: by default, any.
 
@@ -86,6 +86,7 @@ def download_part(
         return path
 
     try:
+        make_folder(target.parent)
         size_bytes = sizes[part.data_key].size_bytes if part.data_key in sizes else 0
         save(part.data_key, manifest.sha256, size_bytes, target)
         if not (with_lists and manifest.lists):

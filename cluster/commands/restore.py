@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import shlex
+import shutil
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -40,50 +42,107 @@ BEFORE_SPLIT = (
     short_help="Restore an agent's database from a backup.",
     epilog="Example: tallyring restore eu.backup --config eu.toml --dry-run",
 )
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("source")
+@click.argument("when", required=False)
 @config_option
+@click.option("--region", help="With WHEN, use this region's backups instead of the agent's own.")
 @click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @click.option("--url", help="With --dry-run, query only this agent instead of all known peers.")
 @json_option
-def restore(file: Path, config_file: Path, dry_run: bool, url: str | None, as_json: bool) -> None:
-    """Restore a stopped agent's database from the backup FILE.
+def restore(
+    source: str,
+    when: str | None,
+    config_file: Path,
+    region: str | None,
+    dry_run: bool,
+    url: str | None,
+    as_json: bool,
+) -> None:
+    """Restore a stopped agent's database from a backup.
+
+    SOURCE is a backup file, or the S3 URL or folder of scheduled backups. For those, WHEN is
+    'latest' or a time, which selects the newest backup without later writes. With shards, a
+    backup file stands for SOURCE.0, SOURCE.1 and so on.
 
     The agent gets a new identity and fetches newer data from its peers. An existing database is
-    moved aside. A sharded agent needs one file per shard: FILE.0, FILE.1 and so on.
+    moved aside.
     """
     from agent.config import load
-    from agent.shards import files_of, url_of
+    from agent.shards import config_of, url_of
+    from agent.store.lock import locked
 
-    with file_errors():
-        shards = files_of(load(config_file), file)
-        missing = [str(own) for _, own in shards if not own.is_file()]
-        if missing:
-            raise CommandError(
-                f"{missing[0]} does not exist", BEFORE_SPLIT if file.is_file() else ""
-            )
-        for config, own in shards:
+    with file_errors(), ExitStack() as stack:
+        machine = load(config_file)
+        configs = [config_of(machine, shard) for shard in machine.served]
+        files = _local_files(machine, source, region) if when is None else []
+        for config in configs:
+            held = f"agent {config.name} is running on this folder: stop it first"
+            stack.enter_context(locked(config.agent.data_dir, held))
+        if when is not None:
+            files = _downloaded_files(stack, machine, source, when, region or machine.agent.region)
+        for config, file in zip(configs, files, strict=True):
             asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
-            _restore(config, own, dry_run, asked, as_json)
+            _restore(config, file, dry_run, asked, as_json)
+
+
+def _local_files(machine: Config, source: str, region: str | None) -> list[Path]:
+    from agent.shards import files_of
+
+    if "://" in source or Path(source).is_dir() or region is not None:
+        raise CommandError(
+            "WHEN is required for scheduled backups",
+            "add 'latest', or a time from 'tallyring backups list'",
+        )
+    files = [file for _, file in files_of(machine, Path(source))]
+    if missing := [file for file in files if not file.is_file()]:
+        hint = BEFORE_SPLIT if Path(source).is_file() else ""
+        raise CommandError(f"{missing[0]} does not exist", hint)
+    return files
+
+
+def _downloaded_files(
+    stack: ExitStack, machine: Config, url: str, when: str, region: str
+) -> list[Path]:
+    """Download and check all shards of this machine, before any database is replaced."""
+    from agent.backups.bucket import Bucket
+    from agent.backups.catalog import choose, select
+    from agent.backups.download import download_part, parse_when
+    from agent.shards import config_of
+    from agent.store.backup import SCHEDULED_FOLDER
+
+    at_ms, bucket = parse_when(when), Bucket(url)
+    parts = choose(url, select(url, bucket.objects(), machine.ring.name, region), at_ms).parts
+    if len(parts) != machine.ring.shards:
+        raise CommandError(
+            f"the backup has {plural(len(parts), 'shard')}, but ring.shards is"
+            f" {machine.ring.shards}",
+            BEFORE_SPLIT if len(parts) < machine.ring.shards else "correct ring.shards",
+        )
+    files = []
+    for shard in machine.served:
+        folder = config_of(machine, shard).agent.data_dir / SCHEDULED_FOLDER
+        stack.callback(shutil.rmtree, folder, ignore_errors=True)
+        files.append(folder / "download")
+        with progress_bar() as report:
+            download_part(bucket, parts[shard], files[-1], progress=report)
+    return files
 
 
 def _restore(config: Config, file: Path, dry_run: bool, url: str | None, as_json: bool) -> None:
     from agent.entry import rfc3339
     from agent.store.backup import adopt
     from agent.store.identity import identity_of
-    from agent.store.lock import DATABASE, locked
+    from agent.store.lock import DATABASE
 
     database = config.agent.data_dir / DATABASE
-    held = f"agent {config.name} is running on this folder: stop it first"
-    with locked(config.agent.data_dir, held):
-        if dry_run:
-            from cluster.commands.restore_preview import preview  # it asks other agents
+    if dry_run:
+        from cluster.commands.restore_preview import preview  # it asks other agents
 
-            outlook = preview(config, file, database, url)
-            _show_outlook(outlook, config, as_json)
-            return
-        now_ms = time.time_ns() // 1_000_000 + config.agent.clock_shift_ms
-        with progress_bar() as report:
-            done = adopt(file, database, partial(identity_of, config, now_ms), report)
+        _show_outlook(preview(config, file, database, url), config, as_json)
+        return
+    now_ms = time.time_ns() // 1_000_000 + config.agent.clock_shift_ms
+    with progress_bar() as report:
+        done = adopt(file, database, partial(identity_of, config, now_ms), report)
     moved_to = None if done.moved_to is None else str(done.moved_to)
     document = {
         "backup": backup_document(done.backup),

@@ -11,7 +11,7 @@ from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
 from tests.waiting import eventually
 
 LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
-LONG_RUNNING |= {"profile export", "profile import", "reader"}
+LONG_RUNNING |= {"profile export", "profile import", "reader", "backups verify"}
 DAY = "day:2026-11-30"
 FINAL = path("boards", "laps", "windows", DAY, "final")
 
@@ -83,6 +83,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
         join = ["ring", "add", "d", f"--seed={a.advertise}", "--region=d", "--ring=local", secret]
         of_files = [
             ["backup", backup, f"--config={a.config}"],
+            ["backups", "list", str(tmp_path)],
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
             ["final", "show", "laps", DAY, f"--output={final}", url],
             ["final", "verify", final],

@@ -1,0 +1,118 @@
+"""`tallyring backups` lists and verifies scheduled backups."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from cluster.commands.terminal import (
+    CommandError,
+    Table,
+    file_errors,
+    json_option,
+    plural,
+    progress_bar,
+    safe,
+    say,
+    show_table,
+)
+
+if TYPE_CHECKING:
+    from agent.backups.catalog import Scheduled
+
+region_option = click.option("--region", help="Only the backups of this region.")
+ring_option = click.option("--ring", help="Ring name, if several rings share the location.")
+
+
+@click.group()
+def backups() -> None:
+    """List and verify scheduled backups.
+
+    URL is the agents' backup.to setting: s3://BUCKET/PREFIX or a folder.
+    """
+
+
+@backups.command("list", epilog="Example: tallyring backups list s3://bucket/prefix --region eu")
+@click.argument("url")
+@region_option
+@ring_option
+@json_option
+def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
+    """List the complete backups at URL, oldest first."""
+    from agent.backups.bucket import Bucket
+    from agent.backups.catalog import select
+
+    with file_errors():
+        objects = Bucket(url).objects()
+        documents = [
+            _document(each) | {"bytes": sum(objects[p.data_key].size_bytes for p in each.parts)}
+            for each in select(url, objects, ring, region)
+        ]
+    if as_json:
+        click.echo(json.dumps({"backups": documents}))
+    elif documents:
+        table = Table("time", "region", ">shards", ">bytes", "agents")
+        for each in documents:
+            numbers = str(each["shards"]), f"{each['bytes']:,}"
+            agents = safe(", ".join(each["agents"]))
+            table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents)
+        show_table(table)
+    else:
+        say("no complete backups")
+
+
+@backups.command(epilog="Example: tallyring backups verify s3://bucket/prefix latest")
+@click.argument("url")
+@click.argument("when", required=False)
+@region_option
+@ring_option
+@json_option
+def verify(url: str, when: str | None, region: str | None, ring: str | None, as_json: bool) -> None:
+    """Download backups and check their checksums.
+
+    WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked.
+    Exits with 1 if one is damaged or there is none.
+    """
+    from agent.backups.bucket import Bucket
+    from agent.backups.catalog import choose, select
+    from agent.backups.download import parse_when, verify_backup
+    from agent.errors import StoreError
+
+    with file_errors():
+        at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
+        chosen = select(url, bucket.objects(), ring, region)
+        choose(url, chosen, at_ms)  # fails if there is none
+    if when is not None:
+        earlier = (each for each in chosen if at_ms is None or each.taken_ms <= at_ms)
+        chosen = [*{each.region: each for each in earlier}.values()]
+    documents, intact = [], set[str]()
+    with progress_bar() as report:
+        for number, backup in enumerate(chosen):
+            report("verify", number, len(chosen))
+            documents.append(_document(backup) | {"error": None})
+            try:
+                verify_backup(bucket, backup, intact)
+            except StoreError as error:
+                documents[-1]["error"] = str(error)
+    for each in () if as_json else documents:
+        say(safe(f"{each['taken_at']} {each['region']}: {each['error'] or 'ok'}"))
+    if failed := sum(each["error"] is not None for each in documents):
+        detail = f"{failed:,} of {plural(len(documents), 'backup')} failed verification"
+        hint = "restore from another time or region"
+        raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
+    if as_json:
+        click.echo(json.dumps({"backups": documents}))
+
+
+def _document(backup: Scheduled) -> dict[str, Any]:
+    from agent.entry import rfc3339
+
+    return {
+        "taken_at": rfc3339(backup.taken_ms),
+        "scheduled_at": rfc3339(backup.scheduled_ms),
+        "region": backup.region,
+        "shards": len(backup.parts),
+        "agents": sorted({part.agent for part in backup.parts}),
+    }

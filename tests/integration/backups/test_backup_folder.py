@@ -1,0 +1,179 @@
+"""Uploads, retention and the commands, on a real database and a folder, without an agent."""
+
+import os
+import shutil
+import sys
+import time
+
+import pytest
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import Part, complete_backups
+from agent.backups.download import download
+from agent.backups.upload import Task, Upload
+from agent.errors import StoreError
+from agent.store.archive import unpack, verify
+from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.lock import DATABASE
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.store_rig import SqliteBench
+
+MINUTE, DAY = 60_000, 86_400_000
+LIST = f"{'a' * 16}.{'b' * 64}.1.list"
+
+
+class Machine:
+    """A database with one list of final standings, and a folder for its backups."""
+
+    def __init__(self, folder):
+        self.folder, self.data, self.store = folder, folder / "data", folder / "store"
+        (self.data / "finals").mkdir(parents=True)
+        self.bench = SqliteBench(self.data / DATABASE)
+        self.bench.reopen()  # begins a journal, as an agent does
+        self.bench.add("ann", 1)
+        self.write_list(b"ann")
+        self.now_ms = int(time.time()) // 60 * MINUTE
+
+    def write_list(self, content):
+        (self.data / "new").write_bytes(content)
+        (self.data / "new").replace(self.data / "finals" / LIST)
+
+    def back_up(self, minutes_ago=0, *, shards=1, agent="eu-1", free_min_bytes=0):
+        at_ms, reports = self.now_ms - minutes_ago * MINUTE, []
+        part = Part("ring", "eu", at_ms, 0, shards, at_ms, agent)
+        database = str(self.data / DATABASE)
+        task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1)
+        Upload(task, reports.append).run()
+        return [report.taken_ms for report in reports]
+
+    def backups(self):
+        return complete_backups(Bucket(str(self.store)).objects())
+
+    def lists(self):
+        return {path.read_bytes(): path for path in self.store.glob("*/*/finals/*")}
+
+    def downloaded_list(self, when):
+        file = download(str(self.store), when, self.folder).file
+        unpack(file, verify(file)[0], self.folder / "db", lambda *_: None, self.folder.joinpath)
+        return (self.folder / LIST).read_bytes()
+
+    def config(self, extra=""):
+        path = self.folder / "new.toml"
+        path.write_text(
+            f'agent = {{region = "eu", data_dir = "new"}}\n'
+            f'[ring]\nname = "ring"\nsecret_file = "secret"\n{extra}'
+        )
+        return f"--config={path}"
+
+
+@pytest.fixture
+def machine(tmp_path):
+    machine = Machine(tmp_path)
+    yield machine
+    machine.bench.close()
+
+
+async def test_a_list_is_uploaded_once_and_again_after_an_erasure(machine):
+    machine.back_up(3)
+    inode = machine.lists()[b"ann"].stat().st_ino
+    machine.back_up(2)
+    machine.write_list(b"ann")  # as after a restore
+    machine.back_up(2, agent="eu-2")
+    assert machine.lists()[b"ann"].stat().st_ino == inode
+    machine.write_list(b"---")
+    machine.back_up(1)
+    listed = (await Cli().answers("backups", "list", machine.store))["backups"]
+    contents = [machine.downloaded_list(each["taken_at"]) for each in listed]
+    assert contents == [b"ann", b"ann", b"---"]
+    assert machine.lists().keys() == {b"ann", b"---"}
+
+
+def test_an_erased_name_leaves_with_the_last_backup_that_has_it(machine):
+    def age(path):
+        os.utime(path, (time.time() - 3 * 86_400,) * 2)
+
+    machine.back_up(25 * 60)
+    age(machine.lists()[b"ann"])
+    machine.back_up(23 * 60)
+    assert machine.lists().keys() == {b"ann"}
+    machine.write_list(b"---")
+    (interrupted := machine.store / "ring/eu/finals/list#1").write_bytes(b"an")
+    age(interrupted)
+    machine.back_up()
+    assert (len(machine.backups()), machine.lists().keys()) == (2, {b"ann", b"---"})
+    for path in machine.store.glob(f"{machine.backups()[0].parts[0].folder}/*"):
+        path.unlink()
+    machine.back_up()
+    assert machine.lists().keys() == {b"---"}
+
+
+def test_a_restart_repeats_no_backup(machine):
+    (taken_ms,) = machine.back_up()
+    files = set(machine.store.rglob("*"))
+    assert set(machine.back_up()) == {taken_ms}
+    assert set(machine.store.rglob("*")) == files
+
+
+def test_a_clock_far_ahead_expires_nothing(machine):
+    machine.back_up(2)
+    machine.back_up(1)
+    machine.back_up(-1_000_000)
+    assert len(machine.backups()) == 3
+
+
+async def test_a_partial_backup_is_not_offered(machine):
+    assert machine.back_up(shards=2) == []
+    assert len([*machine.store.rglob("*.json")]) == 1
+    assert await Cli().answers("backups", "list", machine.store) == {"backups": []}
+    for command in (["backups", "verify"], ["restore", machine.config("shards = 2")]):
+        assert "no complete backup" in await Cli().fails(*command, machine.store, "latest")
+
+
+def test_a_backup_leaves_the_disk_reserve_alone(machine):
+    with pytest.raises(StoreError, match="disk space"):
+        machine.back_up(free_min_bytes=shutil.disk_usage(machine.data).total)
+    assert [*machine.store.iterdir()] == []
+
+
+def test_a_failed_upload_leaves_no_backup_and_no_copy(machine):
+    (machine.store / "ring/eu").mkdir(parents=True)
+    (machine.store / "ring/eu/finals").touch()
+    with pytest.raises(StoreError, match="cannot write"):
+        machine.back_up()
+    assert machine.backups() == []
+    assert not (machine.data / SCHEDULED_FOLDER).exists()
+
+
+@pytest.mark.parametrize("pattern", ["*.backup", "*.json", "*.list.*"])
+@pytest.mark.parametrize("content", [b"", b"{}", b"\xff\xfe"])
+async def test_damage_fails_verification_and_restores_nothing(machine, pattern, content):
+    machine.back_up()
+    assert ": ok" in await Cli().says("backups", "verify", machine.store)
+    (path,) = machine.store.rglob(pattern)
+    path.write_bytes(content)
+    result = await Cli().call("backups", "verify", machine.store, "latest", "--json")
+    assert (result.exit_code, path.name in result.stdout) == (1, True)
+    assert path.name in await Cli().fails("restore", machine.store, "latest", machine.config())
+    assert [each.name for each in (machine.folder / "new").iterdir()] == ["tallyring.lock"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "setting", "expected"),
+    [
+        ([], "", "WHEN is required"),
+        (["yesterday"], "", "2026-11-30T14:05:00Z"),
+        (["2020-01-01T00:00:00Z"], "", "the oldest is from"),
+        (["latest", "--region=us"], "", "choose one of eu"),
+        (["latest"], "shards = 2", "ring split"),
+    ],
+)
+async def test_restore_explains_why_no_backup_fits(machine, arguments, setting, expected):
+    machine.back_up()
+    config = machine.config(setting)
+    assert expected in await Cli().fails("restore", machine.store, *arguments, config)
+
+
+async def test_a_missing_folder_or_library_is_explained(tmp_path, monkeypatch):
+    assert "no such folder" in await Cli().fails("backups", "list", tmp_path / "typo")
+    monkeypatch.setitem(sys.modules, "obstore.store", None)
+    assert "tallyring[backup]" in await Cli().fails("backups", "list", tmp_path)
