@@ -83,6 +83,10 @@ groups:
         expr: tallyring_disk_full_seconds < 3 * 86400
         for: 15m
         labels: {severity: warning}
+      - alert: TallyringBackupOld
+        expr: min without (shard) (tallyring_backup_age_seconds / tallyring_backup_interval_seconds) > 3
+        for: 15m
+        labels: {severity: warning}
       - alert: TallyringScoresClamped
         expr: increase(tallyring_projection_clamped_total[1h]) > 0
         labels: {severity: warning}

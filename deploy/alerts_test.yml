@@ -34,6 +34,8 @@ tests:
       - {series: 'tallyring_facts_max{instance="eu"}', values: 1000x90}
       - {series: 'tallyring_alarm_raised{instance="eu", alarm="keys_high"}', values: 1x90}
       - {series: 'tallyring_projection_clamped_total{instance="eu"}', values: 0+1x90}
+      - {series: 'tallyring_backup_age_seconds{instance="eu", shard="0"}', values: 0+60x90}
+      - {series: 'tallyring_backup_interval_seconds{instance="eu", shard="0"}', values: 900x90}
       - {series: 'tallyring_rate_limited_total{instance="eu"}', values: 0+600x90}
     alert_rule_test:
       - {alertname: TallyringDown, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: critical, job: tallyring}}]}
@@ -56,6 +58,7 @@ tests:
       - {alertname: TallyringFinalsWait, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringKeysMany, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringDiskFilling, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
+      - {alertname: TallyringBackupOld, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringScoresClamped, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRateLimited, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: info}}]}
 
@@ -79,6 +82,8 @@ tests:
       - {series: 'tallyring_peer_state{instance="us", peer="eu", state="ok"}', values: 1x90}
       - {series: 'tallyring_peer_rows_behind{instance="us", peer="eu"}', values: 0 20000 0x90}
       - {series: 'tallyring_incarnations{instance="us"}', values: 1x90}
+      - {series: 'tallyring_backup_age_seconds{instance="us", shard="0"}', values: 1000x90}
+      - {series: 'tallyring_backup_interval_seconds{instance="us", shard="0"}', values: 900x90}
       - {series: 'tallyring_facts_live{instance="us"}', values: 60000000x90}
       - {series: 'tallyring_facts_max{instance="us"}', values: 100000000x90}
     alert_rule_test:
@@ -102,5 +107,6 @@ tests:
       - {alertname: TallyringFinalsWait, eval_time: 80m}
       - {alertname: TallyringKeysMany, eval_time: 80m}
       - {alertname: TallyringDiskFilling, eval_time: 80m}
+      - {alertname: TallyringBackupOld, eval_time: 80m}
       - {alertname: TallyringScoresClamped, eval_time: 80m}
       - {alertname: TallyringRateLimited, eval_time: 80m}

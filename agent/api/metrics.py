@@ -180,6 +180,10 @@ METRICS: tuple[Metric[Sources], ...] = (
         lambda of: of.counts.alarms.late_facts),
     gauge("bans", "Active bans.", lambda of: of.state.bans.standing),
     gauge("erasures", "Erased names.", lambda of: len(of.state.erased)),
+    gauge("backup_age_seconds", "Age of the region's last good backup; +Inf if none is known.",
+        lambda of: of.services.backups.age_s()),
+    gauge("backup_interval_seconds", "The backup.every setting, if backups are scheduled.",
+        lambda of: of.services.backups.every_s),
     # Garbage collection
     gauge("collecting_spaces", "Expired windows that still have cells here.",
         lambda of: of.collector.collecting),

@@ -54,6 +54,7 @@ AlarmName: TypeAlias = Literal[
     "tzdata_differs",
     "corrections_ignored",
     "erasure_waits",
+    "backup",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from agent.region.diagnosis import GONE, Problem, ranks_of
+from agent.region.diagnosis import GONE, Problem, duration_of, ranks_of
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, ca_file_option, token_option
 from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.ring_tables import COLUMNS_MIN, agents
@@ -165,6 +165,12 @@ def _show(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
         ages = [age for its in answers.values() if (age := ranks_of(its)["lag_ms"]) is not None]
         ranks = f", ranks {lag_text(max(ages))} old" if ages else ", rank age unknown"
         say(f"Healthy: {plural(len(regions), 'region')} in sync{ranks}")
+    for its in answers.values():
+        if backup := its.get("backup"):
+            age = "none known"
+            if backup["age_ms"] is not None:
+                age = f"{duration_of(backup['age_ms'] / 1_000)} ago"
+            say(f"Last good backup of {safe(its['agent'])}: {age}")
     click.echo()
     for line in agents(answer, terminal_width(), COLUMNS_MIN):
         click.echo(line)

@@ -112,7 +112,7 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             " shedding rank reads; entries are still accepted. Add shards or machines"
         )
     sentences.update(services.projector.alarms().items())
-    sentences |= _of_erasures(services, who)
+    sentences |= _of_erasures(services, who) | _of_backups(services, who)
     return sentences | capacity_alarms(services, who) | _of_memory(services.projector.memory, who)
 
 
@@ -126,6 +126,21 @@ def _of_erasures(services: Services, who: str) -> dict[AlarmName, str]:
         return {}
     causes = ". They also wait because ".join(f"{cause}; {remedy}" for cause, remedy in waits)
     return {"erasure_waits": f"erasures on {who} wait because {causes}"}
+
+
+def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
+    backups = services.backups
+    last = "no good backup is known"
+    if backups.taken_ms is not None:
+        last = f"the last good backup is from {rfc3339(backups.taken_ms)}"
+    if backups.error:
+        return {"backup": f"backups of {who} are failing, and {last}: {backups.error}"}
+    if backups.is_overdue():
+        return {
+            "backup": f"backups of {who} are overdue, and {last}; check the store's speed, and that"
+            " every shard of the region runs with the same backup settings"
+        }
+    return {}
 
 
 def _of_ring(services: Services) -> dict[AlarmName, str]:

@@ -198,6 +198,13 @@ class RanksAnswer(msgspec.Struct):
     to_fill: int | None
 
 
+class BackupAnswer(msgspec.Struct):
+    """The region's newest complete scheduled backup. Both fields are null if none is known."""
+
+    taken_at: str | None
+    age_ms: int | None
+
+
 class RingProblem(msgspec.Struct):
     """A condition that needs an operator, and the suggested fix. For alarms, `what` has both."""
 
@@ -221,6 +228,7 @@ class RingAnswer(msgspec.Struct):
         other fields describe only the remaining shards.
     disk_full_in_s: the estimated time until writes are rejected for lack of disk space; null unless
         the disk fills steadily.
+    backup: null unless backups are scheduled.
     """
 
     ring: str
@@ -241,6 +249,7 @@ class RingAnswer(msgspec.Struct):
     pending: list[str] = []
     unreachable_shards: list[int] = []
     disk_full_in_s: int | None = None
+    backup: BackupAnswer | None = None
 
     def diagnosed(self) -> RingAnswer:
         """Return a copy with `problems` and `pending` derived from the other fields."""
@@ -279,6 +288,11 @@ def merge_rings(
         leaving=_leaving_all([part.leaving for part in known]),
         disk_full_in_s=min(
             (part.disk_full_in_s for part in known if part.disk_full_in_s is not None), default=None
+        ),
+        backup=max(
+            (part.backup for part in known if part.backup is not None),
+            key=lambda backup: backup.taken_at or "",
+            default=None,
         ),
         joining=list(chain(*(part.joining for part in known))),
         members=[_of_shards(name, merged.agent, parts) for name in names],
@@ -407,6 +421,7 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         finals=services.certifier.status(),
         leaving=_leaving(services),
         disk_full_in_s=services.disk.full_in_s,
+        backup=_backup(services, now_ms),
         joining=[
             JoinerAnswer(each.name, each.rows_left, round(each.rows_per_s, 1))
             for each in services.peers.joiners()
@@ -414,6 +429,14 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         members=members,
         matrix=list(_matrix(services, contacts, now_ms)),
     ).diagnosed()
+
+
+def _backup(services: Services, now_ms: int) -> BackupAnswer | None:
+    if services.backups.every_s is None:
+        return None
+    if (taken_ms := services.backups.taken_ms) is None:
+        return BackupAnswer(None, None)
+    return BackupAnswer(rfc3339(taken_ms), max(0, now_ms - taken_ms))
 
 
 def stamps_of_agents(snapshot: SqliteSnapshot) -> dict[str, tuple[int, int]]:
