@@ -16,6 +16,7 @@ from aiohttp import ClientError
 from rich.console import Console
 
 from bench.background import background
+from bench.backups import backups
 from bench.catch_up import catch_up
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
@@ -41,6 +42,7 @@ from cluster.processes import log_warnings_only
 GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
     "background": background,
+    "backups": backups,
     "match": match,
     "expiry": expiry,
     "maintenance": maintenance,

@@ -1,0 +1,88 @@
+"""Measures a scheduled backup into a folder while the game's mix runs, and a restore from it."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from math import isfinite
+from pathlib import Path
+
+from redis.asyncio import Redis
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import complete_backups
+from agent.store.backup import SCHEDULED_FOLDER
+from bench import workload
+from bench.background import RESULTS_PER_S, MixLoad
+from bench.delayed_ring import REGIONS
+from bench.figures import Figure
+from bench.game import KEYS_MAX
+from bench.load import LoadError
+from bench.scale import Scale
+from bench.workload import MIB, START_S
+from cluster.local_ring.ring import LocalRing
+
+BASELINE_TURN = 10  # in multiples of `Scale.seconds`
+
+
+async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure the time and size of a backup, the latency during it, and the time of a restore."""
+    name, players, store = REGIONS[0], scale.population, folder / "store"
+    async with AsyncExitStack() as stack:
+        ring = await workload.start_ring(stack, folder, (name,))
+        agent = ring[name]
+        # A file in place of the folder makes the attempts fail until the mix is running.
+        store.touch()
+        ring.change(name, "backup", "to", str(store))
+        ring.change(name, "backup", "every", "1d")
+        await workload.populate(ring, players, min(players, KEYS_MAX), time.time_ns() // 1_000_000)
+        scratch = agent.databases[0].with_name(SCHEDULED_FOLDER)
+        load = MixLoad(agent, players, scale.rate or RESULTS_PER_S)
+
+        async def has_begun() -> bool:
+            return scratch.exists() or await has_finished()
+
+        async def has_finished() -> bool:
+            return isfinite(await workload.metric(agent, "tallyring_backup_age_seconds"))
+
+        async with load.running():
+            await asyncio.sleep(BASELINE_TURN * scale.seconds)
+            store.unlink()
+            await load.until("before the backup", has_begun)
+            await load.until("backup", has_finished)
+        for figure in load.figures:
+            yield figure
+        objects = Bucket(str(store)).objects()
+        size = sum(
+            objects[part.data_key].size_bytes for part in complete_backups(objects)[-1].parts
+        )
+        note = (
+            f"of databases of {sum(each.stat().st_size for each in agent.databases) / MIB:,.0f} MiB"
+        )
+        yield Figure("backup, size", "MiB", (size / MIB,), note=note)
+        async for figure in _restore(ring, name, store):
+            yield figure
+
+
+async def _restore(ring: LocalRing, name: str, store: Path) -> AsyncIterator[Figure]:
+    """Restore after the loss of the data directory and of Redis."""
+    agent = ring[name]
+    ring.kill(name)
+    shutil.rmtree(agent.data_dir)
+    async with Redis.from_url(agent.redis_url) as redis:
+        await redis.flushall()
+    began_s = time.monotonic()
+    command = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "cluster.cli", "restore", store, "latest"),
+        *("--config", agent.config),
+        stdout=asyncio.subprocess.DEVNULL,
+    )
+    if await command.wait():
+        raise LoadError("the restore failed")
+    yield Figure("restore, duration", "s", (time.monotonic() - began_s,))
+    await ring.start(name, START_S)
+    yield Figure("restore, until ranks are served", "s", (time.monotonic() - began_s,))
