@@ -47,8 +47,10 @@ class BackupState:
 
     def space(self, window: str) -> bytes | None:
         """Where a window was stored; None if the board or window did not exist yet."""
+        if self.board is None:
+            return None
         try:
-            return self.board and self.board.place(self.board.resolve(window, self.time_ms)).space
+            return self.board.place(self.board.resolve(window, self.time_ms)).space
         except NotFound:
             return None
 

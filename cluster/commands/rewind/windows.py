@@ -40,7 +40,7 @@ def check_rule(board: str, definition: dict[str, Any]) -> None:
 
 def list_windows(api: Api, board: str) -> list[dict[str, Any]]:
     """The board's windows in all shards."""
-    path, windows = f"/v1/boards/{segment(board)}/windows", {}
+    path, windows = f"/v1/boards/{segment(board)}/windows", dict[str, dict[str, Any]]()
     page = api.get(path, limit=PAGE_MEMBERS_MAX)
     if page["total"] < PAGE_MEMBERS_MAX:
         return list(page["windows"])
@@ -61,7 +61,7 @@ def is_sliding(window: dict[str, Any]) -> bool:
 def was_open(window: dict[str, Any], from_ms: int, to_ms: int) -> bool:
     """Whether a listed window could count entries during the interval."""
     if window["start"] is None:
-        return window["state"] == "open"
+        return bool(window["state"] == "open")
     has_begun: bool = window["start"] <= rfc3339(to_ms + AHEAD_MS_MAX)
     return has_begun and (is_sliding(window) or window["closes_at"] > rfc3339(from_ms))
 
