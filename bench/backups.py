@@ -50,9 +50,11 @@ async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             return isfinite(await workload.metric(agent, "tallyring_backup_age_seconds"))
 
         async with load.running():
+            began_s = time.monotonic()
             await asyncio.sleep(BASELINE_TURN * scale.seconds)
             store.unlink()
             await load.until("before the backup", has_begun)
+            load.intervals["before the backup"] = began_s, time.monotonic()
             await load.until("backup", has_finished)
         for figure in load.figures:
             yield figure
