@@ -154,7 +154,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class ChunkLimits:
-    """The limits of one chunk; it has at least one row, unless `rows_max` is 0.
+    """The limits of one chunk; it always advances, unless `rows_max` is 0.
 
     rows_max: bounds how long the receiver's writer is busy with one chunk.
     bytes_max: bounds a message; of the rows as packed, before compression.
@@ -215,6 +215,14 @@ def row_bytes(row: Row) -> int:
     return len(row.space) + len(row.member) + len(row.slot) + len(row.body) + 40
 
 
+def is_same_entry(row: Row, before: Row) -> bool:
+    """Whether consecutive rows may be the cells that one entry has in two windows.
+
+    They must be committed together: an unlike in between would clear only one window's flag.
+    """
+    return row[1:3] == before[1:3]
+
+
 def build_chunk(
     snapshot: LogSnapshot,
     log: int,
@@ -227,9 +235,18 @@ def build_chunk(
     """The next chunk of this agent's log for a reader at `start` that covers `covered`.
 
     `times` must be no later than the snapshot. Everything in the chunk is of one snapshot.
-    `records` are those of the preceding chunks in the same message.
+    `records` are those of the preceding chunks in the same message. A chunk ends within an entry's
+    rows only if they alone exceed its limits.
     """
     rows: list[Row] = []
+    entry_at, entry_after = 0, start  # the last entry's index in `rows`, and the lsn before it
+
+    def ended(to: int) -> Chunk:
+        if entry_after > start:
+            del rows[entry_at:]
+            to = entry_after
+        return Chunk(log, start, to, False, tuple(rows), newest=newest)
+
     records = records or SentRecords()
     newest, size, unscanned = snapshot.newest_lsn, 0, limits.scanned_max
     for low, high in snapshot.stamps.uncovered(start, newest, covered, limits.scanned_max):
@@ -239,13 +256,15 @@ def build_chunk(
                 break
             if row is not None and row.seq > covered.get(row.inc, 0) and not records.imply(row):
                 size += row_bytes(row)
+                if not rows or not is_same_entry(row, rows[-1]):
+                    entry_at, entry_after = len(rows), to
                 if len(rows) == limits.rows_max or (rows and size > limits.bytes_max):
-                    return Chunk(log, start, to, False, tuple(rows), newest=newest)
+                    return ended(to)
                 rows.append(row)
                 records.add(row)
             to, unscanned = lsn, unscanned - 1
         if not unscanned and to < newest:
-            return Chunk(log, start, to, False, tuple(rows), newest=newest)
+            return ended(to)
     return Chunk(log, start, max(newest, start), True, tuple(rows), times)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agent.crdt.cell import Row
+from agent.replica.exchange import is_same_entry
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.store.commit_queue import CommitQueue
@@ -48,7 +49,7 @@ async def commit_merge(queue: CommitQueue, merge: Merge, *, can_wait: bool = Fal
 def _slice_end(rows: Sequence[Row]) -> int:
     """Where the next slice ends: never between the cells that one entry has in several windows."""
     end = SLICE_ROWS
-    while end < len(rows) and rows[end][1:3] == rows[end - 1][1:3]:
+    while end < len(rows) and is_same_entry(rows[end], rows[end - 1]):
         end += 1
     return end
 

@@ -111,6 +111,16 @@ def test_a_chunk_always_carries_at_least_one_row() -> None:
     assert ([r.major for r in chunk.rows], chunk.to, chunk.head) == ([1], 1, False)
 
 
+@pytest.mark.parametrize("limit", ["rows_max", "scanned_max"])
+def test_a_chunk_ends_within_an_entry_only_if_that_exceeds_the_limit(limit) -> None:
+    rows = [row(1), *(row(2)._replace(space=window) for window in (b"all", b"day", b"week"))]
+    snapshot = Snapshot(dict(enumerate([*rows, row(3)], 1)))
+    chunk = chunk_of(snapshot, **{limit: 3})
+    assert (chunk.rows, chunk.to) == ((rows[0],), 1)
+    assert chunk_of(snapshot, start=1, **{limit: 3}).rows == tuple(rows[1:])
+    assert chunk_of(snapshot, start=1, **{limit: 2}).rows == tuple(rows[1:3])
+
+
 def test_bytes_bound_a_chunk() -> None:
     size = exchange.row_bytes(row(1))
     assert [r.major for r in chunk_of(FOUR, bytes_max=2 * size).rows] == [1, 2]

@@ -58,6 +58,15 @@ async def test_only_the_last_slice_moves_the_cursor_and_claims_the_vector(tmp_pa
         assert sizes == [2, 2, 1, 2, 2, 1, 5]
 
 
+async def test_a_slice_includes_all_windows_of_an_entry(tmp_path, monkeypatch):
+    cells = [(b"all", b"a"), (b"all", b"b"), (b"day", b"b"), (b"week", b"b"), (b"all", b"c")]
+    rows = tuple(Row(space, member, b"~", 1, 0, b"", INC, 1) for space, member in cells)
+    async with running(tmp_path, "a", calls=False) as agent:
+        sizes = record_merges(monkeypatch, agent.queue)
+        assert await commit_merge(agent.queue, Merge("b", Chunk(LOG, 0, 5, True, rows), {INC: 1}))
+        assert sizes == [4, 1]
+
+
 async def test_a_chunk_behind_a_gap_is_ignored_at_its_first_slice(tmp_path, monkeypatch):
     async with running(tmp_path, "a", calls=False) as agent:
         cells, sizes = agent.queue.cells, record_merges(monkeypatch, agent.queue)
