@@ -149,7 +149,9 @@ def assemble(
         queue=queue,
         readers=readers,
         ranks=ranks,
-        standings=Standings(readers, shards, ranks),
+        standings=Standings(
+            readers, shards, ranks, rank_store.reads if config.redis.details else None
+        ),
         projector=projector,
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,

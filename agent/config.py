@@ -75,6 +75,7 @@ class RedisSection:
 
     url: str = EMBEDDED
     read: str = "primary"
+    details: bool = False
     port: int = 0
     timeout_s: float = 5.0
 

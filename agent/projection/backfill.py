@@ -14,7 +14,6 @@ from redis.exceptions import OutOfMemoryError
 from agent.boards.catalog import BoardWindow
 from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
-from agent.projection.groups import index_updates
 from agent.projection.parts import Parts
 from agent.projection.projected import Projected
 from agent.projection.sliding import SlidingScan
@@ -93,12 +92,13 @@ class Backfill:
         fillings = [*islice(self.windows.rebuild_queue.small(SMALL_MEMBERS_MAX), SMALL_WINDOWS_MAX)]
         if not fillings:
             return 0
-        chunks = await self._parts.read(_first_chunks, placed=[each.placed for each in fillings])
+        windows = [(each.placed, self._window_of(each).has_details) for each in fillings]
+        chunks = await self._parts.read(_first_chunks, windows=windows)
         change, added, pairs = Change(), list[Filling](), list[bytes]()
         for filling, (chunk, _) in zip(fillings, chunks, strict=False):
             if not change.full:
                 self._add(filling, chunk.scores_and_members, chunk.indexed, chunk.counters, change)
-                pairs += chunk.scores_and_members * _copies(filling)
+                pairs += self._stored(filling, chunk.scores_and_members, chunk.indexed)
                 added.append(filling)
         try:
             if change:
@@ -191,7 +191,11 @@ class Backfill:
             read = partial(read_trend, filling=filling, after=after)
         else:
             read = partial(
-                read_members, placed=filling.placed, after=after, cells_max=SCAN_CELLS_MAX
+                read_members,
+                placed=filling.placed,
+                after=after,
+                cells_max=SCAN_CELLS_MAX,
+                details=self._window_of(filling).has_details,
             )
         return await self._parts.readers.read(read)
 
@@ -203,7 +207,7 @@ class Backfill:
             part = pairs[start : start + size]
             indexed = chunk.indexed[start // 2 : (start + size) // 2]
             if not filling.in_place or self._parts.memory.evicts:
-                await self._parts.memory.require_room(part * _copies(filling))
+                await self._parts.memory.require_room(self._stored(filling, part, indexed))
             change = Change()
             self._add(filling, part, indexed, strings[start : start + size], change)
             await self._writer.write(change)
@@ -221,12 +225,21 @@ class Backfill:
     ) -> None:
         """Add the steps that write members to a window's new key; see `Members` for the parts."""
         window = self._window_of(filling)
-        self.windows.index(window, filling.key, index_updates(window.placed, indexed), change)
+        self.windows.index(window, filling.key, indexed, change)
         if pairs:
             self.windows.set_scores(window, filling.key, pairs, change)
         for name, value in zip(strings[::2], strings[1::2], strict=True):
             if not self.windows.policy.erased.closed(name):
                 change.put(self._writer.client.keys.counter(name), value)
+
+    def _stored(
+        self, filling: Filling, pairs: list[bytes], indexed: Sequence[Projected]
+    ) -> list[bytes]:
+        """About what Redis stores of members: once more for each grouping, and their details."""
+        stored = pairs * (1 + len(filling.placed.definition.groups or ()))
+        if self._window_of(filling).has_details:
+            stored += (part for row in indexed for part in (row.data, row.member))
+        return stored
 
     def _written(self, filling: Filling, pairs: list[bytes], indexed: Sequence[Projected]) -> None:
         filling.filled = filling.filled or bool(pairs or indexed)
@@ -335,18 +348,14 @@ def _counts_of(snapshot: SqliteSnapshot, placed: list[BoardWindow]) -> list[int]
     return counts
 
 
-def _copies(filling: Filling) -> int:
-    """How often Redis stores each member of a window: once more for each grouping."""
-    return 1 + len(filling.placed.definition.groups or ())
-
-
 def _first_chunks(
-    snapshot: SqliteSnapshot, placed: list[BoardWindow]
+    snapshot: SqliteSnapshot, windows: list[tuple[BoardWindow, bool]]
 ) -> list[tuple[Members, bool]]:
     """The first members of the first windows, up to FILL_MEMBERS_MAX, and whether they are all."""
     chunks, members = list[tuple[Members, bool]](), 0
-    for each in placed:
-        chunk = read_members(snapshot, each, b"", min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX))
+    for each, details in windows:
+        cells_max = min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX)
+        chunk = read_members(snapshot, each, b"", cells_max, details=details)
         is_whole = chunk.last is None or read_members(snapshot, each, chunk.last, 1).last is None
         chunks.append((chunk, is_whole))
         members += max(len(chunk.scores_and_members) // 2, len(chunk.indexed))

@@ -63,7 +63,7 @@ class Members:
 
     counters: names and exact values alternate, for the board of counters only.
     last: the member to go on after; None at the end.
-    indexed: on a board with groupings, the members that have a score or a group.
+    indexed: with groupings or details, the members that have a score or a group.
     """
 
     scores_and_members: list[bytes]
@@ -193,7 +193,7 @@ def _project_counters(
     for member, counter in counters.items():
         if plain and 0 < (score := counter[0]) <= limit:  # the most frequent case
             composite = b"%d" % encoding.composite(score, counter[1])
-            members.append(Projected(space, member, composite, score))
+            members.append(Projected(space, member, composite, score, counter[1]))
         else:
             standing = rule.standing(total_part(counter))
             members.append(_projected(space, member, encoding, standing))
@@ -207,16 +207,21 @@ def _projected(
     if standing is None:
         return Projected(space, member, None, 0)
     composite = encoding.composite(standing[0], standing[1])
-    return Projected(space, member, b"%d" % composite, standing[0])
+    return Projected(space, member, b"%d" % composite, *standing)
 
 
 def read_members(
-    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, cells_max: int
+    snapshot: SqliteSnapshot,
+    placed: BoardWindow,
+    after: bytes,
+    cells_max: int,
+    *,
+    details: bool = False,
 ) -> Members:
     """The next members of a window in the order of their names, from about `cells_max` cells."""
     rule, encoding, space = placed.board.scoring, placed.encoding, placed.space
-    if placed.definition.groups:
-        return _read_grouped(snapshot, placed, after, cells_max)
+    if details or placed.definition.groups:
+        return _read_indexed(snapshot, placed, after, cells_max)
     if rule.many_cells:
         return _read_totals(snapshot, placed, after, cells_max)
     members = intact_after(snapshot, space, after, cells_max)
@@ -244,7 +249,7 @@ def read_members(
     return Members(pairs, counters, members[-1][0] if members else None, clamped)
 
 
-def _read_grouped(
+def _read_indexed(
     snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, cells_max: int
 ) -> Members:
     """As `read_members`. Members without a score are indexed too, as they may get one later."""

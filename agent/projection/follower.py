@@ -235,7 +235,12 @@ async def _read_start(parts: Parts) -> _Start:
         """Read all of it on a reader's thread: there may be many windows."""
         policy = policy_of(snapshot.state)
         windows = MaterialisedWindows(
-            policy, parts.writer.client.keys, parts.counts, parts.clock, parts.memory
+            policy,
+            parts.writer.client.keys,
+            parts.counts,
+            parts.clock,
+            parts.memory,
+            details=parts.details,
         )
         windows.expect(snapshot.spaces())
         return _Start(windows, snapshot.newest_lsn, dict(snapshot.vv))

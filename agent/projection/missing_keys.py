@@ -13,6 +13,7 @@ from agent.projection.expected import read_members
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
+from agent.ranks.group_index import index_keys
 from agent.ranks.keys import POPULATED
 from agent.store.snapshot import SqliteSnapshot
 
@@ -71,7 +72,7 @@ class MissingKeys:
     async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
         """The windows that lack a key of their group index. A sorted set implies both keys."""
         grouped = [window for window in windows if window.placed.definition.groups]
-        keys = [key for window in grouped for key in window.keys_of(window.key)]
+        keys = [key for window in grouped for key in (window.key, *index_keys(window.key))]
         exist = await self._writer.client.existing(keys) if keys else []
         triples = zip(grouped, exist[::3], exist[1::3], exist[2::3], strict=True)
         return {

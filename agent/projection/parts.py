@@ -24,6 +24,7 @@ class Parts:
 
     readers, state: of this agent's file, and its durable state now.
     now_ms: the system's clock; clock: that of the boards.
+    details: the setting `redis.details`.
     memory: the windows that Redis has evicted or had no room for.
     touch_s: how often the watermark moves while nothing changes.
     on_progress: called when the ranks include more.
@@ -36,6 +37,7 @@ class Parts:
     now_ms: Callable[[], int]
     clock: Clock
     section: ProjectionSection
+    details: bool
     counts: Counts
     memory: Memory
     touch_s: float

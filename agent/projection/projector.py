@@ -132,6 +132,7 @@ class Projector:
             now_ms=now_ms,
             clock=Clock(board_now_ms or now_ms, expiring=config.agent.clock == "system"),
             section=config.projection,
+            details=config.redis.details,
             counts=Counts(),
             memory=self.memory,
             touch_s=self._pace.look_s,

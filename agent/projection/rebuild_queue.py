@@ -16,7 +16,7 @@ from itertools import islice
 from agent.projection.memory import Memory
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Filling, MaterialisedWindow
-from agent.ranks.keys import AS_OF, TENURE, as_of_text, meta_of
+from agent.ranks.keys import AS_OF, as_of_text, meta_of
 from agent.ranks.scripts import Change
 
 
@@ -127,7 +127,7 @@ class RebuildQueue:
             ):
                 change.move(source, target)
         change.unlink(window.meta)
-        fields = meta_of(filling.placed, wide=filling.wide) | {TENURE: self.tenure}
+        fields = meta_of(filling.placed, wide=filling.wide) | window.filled_in(self.tenure)
         if window.outdated and filling.since is not None:
             fields[AS_OF] = as_of_text(filling.since.as_of)
         change.fields(window.meta, fields)

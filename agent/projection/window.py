@@ -11,7 +11,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.projection.sliding import SlidingScan
 from agent.ranks.group_index import index_keys
-from agent.ranks.keys import Keys
+from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, Keys
 from agent.ranks.scripts import Change
 
 WindowId: TypeAlias = tuple[str, str]
@@ -109,6 +109,7 @@ class MaterialisedWindow:
 
     keys: the names of keys there.
     stored: whether its space has cells, as far as is known.
+    has_details: whether its sets have hashes of details.
     filling: its backfill; None where the set is complete.
     shrank: whether members were removed since the set was last found missing.
     wide: the served set uses the headroom of the score encoding. needs_wide: new sets must.
@@ -125,6 +126,7 @@ class MaterialisedWindow:
     placed: BoardWindow
     keys: Keys
     stored: bool
+    has_details: bool = False
     filling: Filling | None = None
     shrank: bool = False
     wide: bool = False
@@ -152,8 +154,13 @@ class MaterialisedWindow:
         return self.keys.meta(*self.id)
 
     def keys_of(self, set_key: str) -> tuple[str, ...]:
-        """One of its sorted sets, with the keys of that set's group index if it has one."""
-        return (set_key, *index_keys(set_key)) if self.placed.definition.groups else (set_key,)
+        """One of its sorted sets, with that set's group index and details if it has them."""
+        index = index_keys(set_key) if self.placed.definition.groups else ()
+        return (set_key, *index, *([set_key + DETAILS_SUFFIX] if self.has_details else ()))
+
+    def filled_in(self, tenure: str) -> dict[str, str]:
+        """The meta fields that say how a complete set was filled."""
+        return {TENURE: tenure, DETAILS: "1"} if self.has_details else {TENURE: tenure}
 
     @property
     def served(self) -> bool:

@@ -7,7 +7,7 @@ complete at once. All others are filled by a backfill.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 
@@ -26,11 +26,11 @@ from agent.projection.schedule import AHEAD_MS, Schedule, next_look_ms, open_win
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Included, MaterialisedWindow, WindowId
 from agent.projection.window_index import window_index
+from agent.ranks.details import needs_details, pack_details
 from agent.ranks.group_index import (
     GROUPS,
     INDEX_SUFFIXES,
     REBUILDING,
-    IndexUpdate,
     index_keys,
     index_meta,
     layout_of,
@@ -38,6 +38,8 @@ from agent.ranks.group_index import (
 )
 from agent.ranks.keys import (
     AS_OF,
+    DETAILS,
+    DETAILS_SUFFIX,
     NO_TENURE,
     TENURE,
     Fields,
@@ -66,10 +68,18 @@ class MaterialisedWindows:
     """
 
     def __init__(
-        self, policy: Policy, keys: Keys, counts: Counts, clock: Clock, memory: Memory
+        self,
+        policy: Policy,
+        keys: Keys,
+        counts: Counts,
+        clock: Clock,
+        memory: Memory,
+        *,
+        details: bool,
     ) -> None:
         self.policy = policy
         self._keys = keys
+        self._details = details
         self.rebuild_queue = RebuildQueue(counts, clock, memory)
         self.outdated: dict[WindowId, None] = {}
         self.clamp_suspects: dict[WindowId, int] = {}
@@ -121,7 +131,7 @@ class MaterialisedWindows:
         for board in self.policy.catalog:
             expected = self._expected(board, by_board.get(board.name, ()))
             for placed, stored in expected.values():
-                self._enter(MaterialisedWindow(placed, self._keys, stored=stored))
+                self._enter(placed, stored=stored)
             self._schedule(board)
 
     def _expected(
@@ -143,11 +153,14 @@ class MaterialisedWindows:
             windows[sliding.name] = (board.place(sliding.window(now_ms)), True)
         return windows
 
-    def _enter(self, window: MaterialisedWindow) -> None:
+    def _enter(self, placed: BoardWindow, *, stored: bool) -> MaterialisedWindow:
+        has_details = self._details and needs_details(placed)
+        window = MaterialisedWindow(placed, self._keys, stored, has_details)
         name, window_id = window.id
         self._boards.setdefault(name, {})[window_id] = window
         if not window.placed.slides:
             self._by_space[window.placed.space] = window
+        return window
 
     def _schedule(self, board: Board) -> None:
         known = ((window.placed, window.stored) for window in self.of(board.name))
@@ -222,7 +235,11 @@ class MaterialisedWindows:
             self.column_ranges.adopt(window)
         ours = meta.get(TENURE) == self.rebuild_queue.tenure
         if not window.placed.computed:
-            if not ours:
+            had_details = meta.get(DETAILS) == "1"
+            if had_details and not window.has_details:  # they would become stale
+                change.unlink(window.key + DETAILS_SUFFIX)
+                change.fields(window.meta, {DETAILS: "0"})
+            if not ours or (window.has_details and not had_details):
                 self.rebuild_queue.begin(window, served=True)
             if meta.get(GROUPS, "") != layout_of(window.placed.definition.groups):
                 self._regroup(window, change)
@@ -253,7 +270,9 @@ class MaterialisedWindows:
             self.rebuild_queue.begin(window, served=False)
             return
         change.unlink_set(window.key)
-        change.fields(window.meta, meta_of(window.placed) | {TENURE: self.rebuild_queue.tenure})
+        change.fields(
+            window.meta, meta_of(window.placed) | window.filled_in(self.rebuild_queue.tenure)
+        )
         window.expire(change, self.clock)
 
     def refill(self, window: MaterialisedWindow, change: Change, *, serve: bool) -> bool:
@@ -342,9 +361,7 @@ class MaterialisedWindows:
             return
         if window is not None:
             self.remove(window, change)
-        window = MaterialisedWindow(placed, self._keys, stored=stored)
-        self._enter(window)
-        self._begin(window, change)
+        self._begin(self._enter(placed, stored=stored), change)
 
     def update_due(self, change: Change) -> bool:
         """Begin, widen and end the windows that are due; returns whether that was all."""
@@ -419,8 +436,7 @@ class MaterialisedWindows:
             placed = self.policy.placed(space, self._now_ms())
             if placed is None:
                 return None
-            window = MaterialisedWindow(placed, self._keys, stored=False)
-            self._enter(window)
+            window = self._enter(placed, stored=False)
             self._begin(window, change)
             self._write_index(placed.board.name, change)
         if not window.stored:
@@ -462,28 +478,41 @@ class MaterialisedWindows:
     def _indexed(
         self, window: MaterialisedWindow, keys: list[str], rows: Iterable[Projected], change: Change
     ) -> Iterable[Projected]:
-        """Write members to the group indexes of a window's sets; returns those with new scores."""
-        if not window.placed.definition.groups:
+        """Write members beside a window's sets; returns those with new scores."""
+        if not window.placed.definition.groups and not window.has_details:
             return rows
         rows, hides, name = [*rows], self.policy.hides, window.placed.board.name
-        updates = [
-            removal(update[0]) if hides(update[0], name) else update
-            for update in index_updates(window.placed, rows)
-        ]
+        hidden = {row.member for row in rows if hides(row.member, name)}
         for key in keys:
-            self.index(window, key, updates, change)
+            self.index(window, key, rows, change, hidden)
         return [row for row in rows if not row.keeps_score]
 
     def index(
-        self, window: MaterialisedWindow, key: str, updates: Sequence[IndexUpdate], change: Change
+        self,
+        window: MaterialisedWindow,
+        key: str,
+        rows: Sequence[Projected],
+        change: Change,
+        hidden: Container[bytes] = (),
     ) -> None:
-        """Add the steps that update the group index of a set. They must precede `set_scores`."""
-        if not updates or (window.regrouping and key == window.key):
+        """Add the steps that update a set's group index and details, before `set_scores`."""
+        if not rows:
             return
-        change.index(key, updates)
+        if window.placed.definition.groups and not (window.regrouping and key == window.key):
+            updates = index_updates(window.placed, rows)
+            change.index(key, [removal(u[0]) if u[0] in hidden else u for u in updates])
+        if window.has_details:
+            details = {
+                row.member: None
+                if row.composite is None or row.member in hidden
+                else pack_details(row.score, row.reached_ms, row.data)
+                for row in rows
+                if not row.keeps_score
+            }
+            change.details(key, details)
         if (ttl_ms := window.ttl_ms(self.clock)) is not None:
-            for index_key in index_keys(key):
-                change.expire(index_key, ttl_ms)
+            for other_key in window.keys_of(key)[1:]:
+                change.expire(other_key, ttl_ms)
 
     def set_scores(
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
@@ -516,7 +545,8 @@ class MaterialisedWindows:
 
     def describe(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that rewrite a complete window's meta and expiry."""
-        fields = meta_of(window.placed, wide=window.wide) | {TENURE: self.rebuild_queue.tenure}
+        fields = meta_of(window.placed, wide=window.wide)
+        fields |= window.filled_in(self.rebuild_queue.tenure)
         if window.included is not None:
             fields[AS_OF] = as_of_text(window.included.as_of)
         change.unlink(window.meta)
@@ -542,6 +572,8 @@ class MaterialisedWindows:
             change.remove(key, member)
             if window.placed.definition.groups:
                 change.index(key, [removal(member)])
+            if window.has_details:
+                change.details(key, {member: None})
 
     def is_leftover(self, key: bytes) -> bool:
         """Whether a key belongs to a window or board that no longer exists."""
@@ -551,7 +583,9 @@ class MaterialisedWindows:
         return key.startswith(b"lb:") and not self._owns_key(key)
 
     def _owns_key(self, key: bytes) -> bool:
-        stems = {key.removesuffix(suffix.encode()) for suffix in INDEX_SUFFIXES} | {key}
+        stems = {
+            key.removesuffix(suffix.encode()) for suffix in ("", *INDEX_SUFFIXES, DETAILS_SUFFIX)
+        }
         for id_ in (id_ for stem in stems for id_ in self._keys.windows_in(stem)):
             window = self.find(id_)
             if window is not None:

@@ -5,7 +5,7 @@
 -- ARGV        g, s, then for each guard its six fields in order; '' for an absent one
 -- then steps  command, number of its keys (1 to 3), number of its arguments, the arguments;
 --             their keys are the KEYS that follow, in order
--- The step `ZADD set` has one argument: all scores and members, packed, which is cheaper to send.
+-- The step `PACKED key` has a command and its packed arguments, which are cheaper to send.
 -- The step `DROP set key` with the argument `member` unlinks the key if the member is not in the set.
 -- The step `RENAME source target` does nothing without a source, whose last member may be removed.
 -- The step `GROUPS set index members` has one argument: packed updates for group_index.lua.
@@ -48,8 +48,8 @@ while at <= last do
       redis.call(command, KEYS[key], KEYS[key + 1])
     end
     key = key + 2
-  elseif command == 'ZADD' then
-    redis.call(command, KEYS[key], unpack(cmsgpack.unpack(ARGV[first])))
+  elseif command == 'PACKED' then
+    redis.call(ARGV[first], KEYS[key], unpack(cmsgpack.unpack(ARGV[first + 1])))
     key = key + 1
   else
     if command == 'UNLINK' then

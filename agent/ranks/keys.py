@@ -55,7 +55,9 @@ NO_TENURE = "-"
 AS_OF = "as_of"
 # Also in a meta: "1" if the sorted set should exist, else "0". Older agents do not write it.
 POPULATED = "populated"
-META_SUFFIX = ":meta"
+# Also in a meta: "1" if the set was filled together with its hash of details.
+DETAILS = "details"
+META_SUFFIX, DETAILS_SUFFIX = ":meta", ":details"
 
 Guard: TypeAlias = tuple[str, str, str, str, str, str]
 """The expected values of GUARD_FIELDS in a hash; a missing field is an empty string."""

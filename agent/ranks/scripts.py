@@ -13,7 +13,7 @@ from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
 from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys
-from agent.ranks.keys import META_SUFFIX, Guard
+from agent.ranks.keys import DETAILS_SUFFIX, META_SUFFIX, Guard
 
 Argument: TypeAlias = str | bytes | int
 ScriptCall: TypeAlias = tuple[Sequence[Argument], Sequence[Argument]]  # keys and arguments
@@ -80,7 +80,7 @@ class Change:
         self._sets.add(key)
         for start in range(0, len(scores_and_members), STEP_ARGUMENTS_MAX):
             part = scores_and_members[start : start + STEP_ARGUMENTS_MAX]
-            self._step("ZADD", (key,), pack(part))
+            self._step("PACKED", (key,), "ZADD", pack(part))
 
     def index(self, key: str, updates: Sequence[IndexUpdate]) -> None:
         """Update distinct members in the group index of a sorted set."""
@@ -88,9 +88,18 @@ class Change:
             part = updates[start : start + UPDATES_MAX]
             self._step("GROUPS", (key, *index_keys(key)), pack(part))
 
+    def details(self, key: str, values: Mapping[bytes, bytes | None]) -> None:
+        """Set members' fields in the details of a sorted set; None deletes one."""
+        deleted = [member for member, value in values.items() if value is None]
+        stored = [part for each in values.items() if each[1] is not None for part in each]
+        for command, parts in (("HDEL", deleted), ("HSET", stored)):
+            for start in range(0, len(parts), STEP_ARGUMENTS_MAX):
+                part = parts[start : start + STEP_ARGUMENTS_MAX]
+                self._step("PACKED", (key + DETAILS_SUFFIX,), command, pack(part))
+
     def unlink_set(self, key: str) -> None:
-        """Delete a sorted set and its group index."""
-        for each in (key, *index_keys(key)):
+        """Delete a sorted set with its group index and details."""
+        for each in (key, *index_keys(key), key + DETAILS_SUFFIX):
             self.unlink(each)
 
     def put(self, key: bytes, value: bytes) -> None:

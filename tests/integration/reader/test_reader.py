@@ -10,6 +10,7 @@ from typing import NamedTuple
 import aiohttp
 import pytest
 import pytest_asyncio
+from redis.asyncio import Redis
 
 from agent.api.call import runs_on_readers
 from agent.api.routes import ROUTES
@@ -74,6 +75,7 @@ class Region(NamedTuple):
     ring: LocalRing
     reader: LocalReader
     session: aiohttp.ClientSession
+    details_url: str | None  # of Redis, if it has details
 
     async def ask(self, method, path, body=None, url=None):
         return await ask(self.session, method, (url or self.reader.url) + path, body)
@@ -96,11 +98,18 @@ class Region(NamedTuple):
         return (await self.ok("POST", f"{BOARD}/entries", {"entries": entries}))["position"]
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 4])
+@pytest_asyncio.fixture(
+    scope="module",
+    loop_scope="module",
+    params=[(1, False), (4, False), (4, True)],
+    ids=["1", "4", "4-details"],
+)
 async def region(request, tmp_path_factory):
     """Everything is set up through the reader."""
+    shards, details = request.param
     settings = SETTINGS | {
-        "ring": {"shards": request.param},
+        "ring": {"shards": shards},
+        "redis": {"details": details},
         "agent": {"clock": "manual"},
         "api": {"shard_read_s": 10.0, "after_wait_s": 8.0},
     }
@@ -111,7 +120,8 @@ async def region(request, tmp_path_factory):
         ring = LocalRing(["eu"], settings=settings, redis_urls={"eu": redis.url})
         await stack.enter_async_context(ring)
         reader = await stack.enter_async_context(LocalReader(ring["eu"]))
-        region = Region(ring, reader, await stack.enter_async_context(aiohttp.ClientSession()))
+        session = await stack.enter_async_context(aiohttp.ClientSession())
+        region = Region(ring, reader, session, redis.url if details else None)
         await region.ok("POST", "/v1/clock", {"now": at()})
         await region.ok("PUT", BOARD, CUP)
         await region.ok("PUT", "/v1/boards/empty", {"rule": "sum"})
@@ -148,6 +158,19 @@ async def test_reads_equal_those_of_an_agent(region):
         assert timeless([*await region.ask(*request)]) == timeless([*expected]), path
     own = await region.ok("GET", f"{BOARD}/entries/m7?profiles=true")
     assert (own["score"], own["data"], own["profile"]["name"]) == (0, {"number": 7}, "Seven")
+
+
+async def test_details_that_redis_has_lost_come_from_the_shards(region):
+    path = f"{BOARD}/entries?window=all&offset=1"
+    before = await region.ok("GET", path)
+    if region.details_url:
+        async with Redis.from_url(region.details_url) as redis:
+            lost, corrupt, *_ = await redis.keys("*:cup:all:details")
+            await redis.delete(lost)
+            await redis.hset(corrupt, mapping=dict.fromkeys(await redis.hkeys(corrupt), "?"))
+    rows = (await region.ok("GET", path))["entries"]
+    assert rows == before["entries"]
+    assert all(row["data"] == {"number": int(row["member"][1:])} for row in rows)
 
 
 async def test_cursors_of_an_agent_continue_on_a_reader(region):
@@ -252,6 +275,8 @@ async def test_ranks_are_served_while_the_agents_are_down(region):
     await eventually(is_stale, poll_s=0.1)
     assert (await region.ask("GET", f"{path}&max_lag_ms=1000"))[1]["code"] == "too_stale"
     assert (await region.ok("GET", f"{BOARD}/entries"))["total"] == 30
+    data = (await region.ok("GET", f"{BOARD}/entries/m9"))["data"]
+    assert data == ({"number": 9} if region.details_url else None)
     assert (await write_error())["code"] == "busy"
     await region.ok("GET", "/readyz?for=ranks")
 
