@@ -394,4 +394,4 @@ def _migrate(connection: sqlite3.Connection, progress: Progress) -> None:
     migrations = sqlite_utils.Migrations(MIGRATIONS)
     for version in VERSIONS:
         migrations(name=version)(lambda db, version=version: upgrade(db, version, progress))
-    migrations.apply(sqlite_utils.Database(connection))
+    migrations.apply(sqlite_utils.Database(connection, execute_plugins=False))

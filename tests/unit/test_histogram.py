@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from itertools import chain, product
 from random import Random
 
 import pytest
@@ -30,18 +31,23 @@ def histogram_of(shards, *, shared):
     return Histogram(samples, shared=shared)
 
 
-@pytest.mark.parametrize("moved", [0, MEMBERS // 200])  # since the histograms were read
-@pytest.mark.parametrize("shared", [True, False])
-@pytest.mark.parametrize("scores", SCORES)
-def test_estimates_are_less_than_1_percent_off(scores: str, shared: bool, moved: int) -> None:
-    drawn = Random(7)
+@pytest.fixture(scope="module", params=[*product(SCORES, [0, MEMBERS // 200])], ids=str)
+def board(request):
+    """The shards when they were sampled; then shards and all rows after some members moved."""
+    (scores, moved), drawn = request.param, Random(7)
     rows = [(-int(SCORES[scores](drawn)), name) for name in range(MEMBERS)]
-    shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
-    histogram = histogram_of(shards, shared=shared)
-    for name in drawn.sample(range(MEMBERS), moved):
-        rows[name] = (-int(SCORES[scores](drawn)), name)
-    shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
-    everything = sorted(rows)
+    sampled = shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
+    if moved:
+        for name in drawn.sample(range(MEMBERS), moved):
+            rows[name] = (-int(SCORES[scores](drawn)), name)
+        shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
+    return scores, sampled, shards, sorted(chain(*shards))
+
+
+@pytest.mark.parametrize("shared", [True, False])
+def test_estimates_are_less_than_1_percent_off(board, shared: bool) -> None:
+    (scores, sampled, shards, everything), drawn = board, Random(7)
+    histogram = histogram_of(sampled, shared=shared)
 
     def rank_of(row: Row, among: list[Row]) -> int:
         return bisect_left(among, (row[0], -1) if shared else row) + 1
