@@ -63,6 +63,12 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             yield Figure("Redis memory per profile, besides its JSON", "bytes", (memory,))
             yield Figure("disk per profile, besides its JSON", "bytes", (disk,))
 
+        async with AsyncExitStack() as inner:
+            _, other_redis = await _populated(inner, folder / "details", players, 1, details=True)
+            (key,) = await other_redis.keys(f"*:{workload.SEASON['name']}:details")
+            memory = (await other_redis.memory_usage(key, samples=0) or 0) / players
+            yield Figure("Redis memory per score for details, besides data", "bytes", (memory,))
+
         single = await _read_us(ring, redis, clients, players, scale)
         ring, redis = await _populated(stack, folder / "many", players, SHARDS)
         sharded = await _read_us(ring, redis, clients, players, scale)
@@ -103,12 +109,22 @@ async def _profile_overhead(ring: LocalRing, redis: Redis, players: int) -> tupl
 
 
 async def _populated(
-    stack: AsyncExitStack, folder: Path, players: int, shards: int, *, is_grouped: bool = False
+    stack: AsyncExitStack,
+    folder: Path,
+    players: int,
+    shards: int,
+    *,
+    is_grouped: bool = False,
+    details: bool = False,
 ) -> tuple[LocalRing, Redis]:
     definition = workload.DEFINITION | {"groups": [DIVISIONS] if is_grouped else []}
     groups = {DIVISIONS["name"]: "bronze"} if is_grouped else {}
     ring = await workload.start_ring(
-        stack, folder, ("bench",), definition, settings={"ring": {"shards": shards}}
+        stack,
+        folder,
+        ("bench",),
+        definition,
+        settings={"ring": {"shards": shards}, "redis": {"details": details}},
     )
     url = f"{ring['bench'].url}/v1/boards/{workload.BOARD}/entries"
     numbers = Random(0).sample(range(players), players)

@@ -11,8 +11,10 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
@@ -27,7 +29,7 @@ AGENT, ROUNDS, NAMES = "bench", 3, 20_000
 SATURATING, BUSY = 64, 8  # connections
 AGENT_SHARES = {"?details=false": Aim(0.05, at_least=False), "": Aim(0.3, at_least=False)}
 SIZING_SHARDS = 16
-READER_COST = "reader CPU per rank read without details and top-100 page"
+READER_COST = "reader CPU per rank read and top-100 page, with details in Redis"
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,10 +67,12 @@ def _ranks(players: int, query: str) -> list[bytes]:
 
 async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure a reader in front of one shard, and in front of as many as a large region has."""
-    for shards in (1, SIZING_SHARDS):
+    for shards, details in product((1, SIZING_SHARDS), (False, True)):
+        layout = f"{shards} shards{', details in Redis' if details else ''}"
         async with AsyncExitStack() as stack:
-            place, players = folder / str(shards), scale.mix_population
-            settings = {"ring": {"shards": shards}}
+            place, players = folder / f"{shards}-{details}", scale.mix_population
+            settings: dict[str, dict[str, Any]] = {"ring": {"shards": shards}}
+            settings["redis"] = {"details": details}
             ring = await workload.start_ring(stack, place, (AGENT,), settings=settings)
             await workload.populate(ring, players, 0, time.time_ns() // 1_000_000)
             agent = ring[AGENT]
@@ -76,23 +80,24 @@ async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             assert reader.process is not None
             pids = workload.pid_of(agent), reader.process.pid
             meter = _Meter(stack.enter_context(Clients()), pids, scale.seconds)
-            for query in AGENT_SHARES:
-                yield await _agent_share(meter, (agent.port, reader.port), players, query, shards)
+            for query in [""] if details else AGENT_SHARES:
+                yield await _agent_share(meter, (agent.port, reader.port), players, query, layout)
             if shards == 1:
-                yield await _beside_service(stack, meter, reader.port, players, folder / "pg")
+                name = f"reader CPU per {RANK}, {layout}"
+                yield await _beside_service(name, stack, meter, reader.port, players, place / "pg")
                 memory_mib = resident_bytes_of(pids[1]) / workload.MIB
-                yield Figure(f"memory of a reader, {players:,} players", "MiB", (memory_mib,))
-            else:
+                yield Figure(f"memory of a reader, {layout}", "MiB", (memory_mib,))
+            elif details:
                 yield await _unit_cost(meter, reader.port, players)
 
 
 async def _agent_share(
-    meter: _Meter, ports: tuple[int, int], players: int, query: str, shards: int
+    meter: _Meter, ports: tuple[int, int], players: int, query: str, layout: str
 ) -> Figure:
     load = Load(_ranks, (players, query), SATURATING)
     rounds = [[await meter.costs_us(load, port) for port in ports] for _ in range(ROUNDS)]
     return Figure(
-        f"agents' CPU per rank read{query} through a reader, {shards} shards",
+        f"agents' CPU per rank read{query} through a reader, {layout}",
         "µs",
         tuple(through[0] for _, through in rounds),
         AGENT_SHARES[query],
@@ -105,9 +110,9 @@ async def _agent_share(
 
 
 async def _beside_service(
-    stack: AsyncExitStack, meter: _Meter, port: int, players: int, folder: Path
+    name: str, stack: AsyncExitStack, meter: _Meter, port: int, players: int, folder: Path
 ) -> Figure:
-    name, load = f"reader CPU per {RANK}", Load(serial_requests, (RANK, players), BUSY, again=False)
+    load = Load(serial_requests, (RANK, players), BUSY, again=False)
     baseline, own, theirs = await start_postgres(stack, folder, players, 1), [], []
     for _ in range(ROUNDS):
         own.append((await meter.costs_us(load, port))[1])
@@ -122,7 +127,7 @@ async def _beside_service(
 
 async def _unit_cost(meter: _Meter, port: int, players: int) -> Figure:
     loads = (
-        Load(_ranks, (players, "?neighbors=2&details=false"), BUSY),
+        Load(_ranks, (players, "?neighbors=2"), BUSY),
         Load(serial_requests, (TOP, players), BUSY, again=False),
     )
     rounds = [[(await meter.costs_us(load, port))[1] for load in loads] for _ in range(ROUNDS)]

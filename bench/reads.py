@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 
@@ -27,6 +28,7 @@ MEMBERS, CONNECTIONS, BATCH = 200_000, 64, 10_000
 ROUNDS, WARM_UP_S, START_S = 3, 0.3, 30
 QUERIES = {"exact": "?exact=true", "estimated": "?exact=false"}
 AIMS = {4: {"exact": 0.7}, 16: {"exact": 0.4, "estimated": 0.6}}
+CLUSTER, WITH_DETAILS = "Cluster", "one Valkey with details"
 
 
 async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
@@ -55,12 +57,13 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             else:
                 yield (Figure(name, "reads/s", (await measure(reference))[0]))
             yield (await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2))
-            for servers in ("one Valkey", "Cluster"):
+            for servers in ("one Valkey", WITH_DETAILS, CLUSTER):
                 for shards, aims in AIMS.items():
                     queries = {mode: QUERIES[mode] for mode in aims}
-                    queries |= {f"{m}, details=false": f"{QUERIES[m]}&details=false" for m in aims}
-                    place, clustered = folder / f"{servers}-{shards}", servers == "Cluster"
-                    async with filled_region(place, members, shards, clustered=clustered) as agent:
+                    for mode in () if servers == WITH_DETAILS else aims:
+                        queries[f"{mode}, details=false"] = f"{QUERIES[mode]}&details=false"
+                    place, clustered = folder / f"{servers}-{shards}", servers == CLUSTER
+                    async with filled_region(place, members, shards, servers) as agent:
                         one, *rates = await measure(
                             reference, *((agent, query) for query in queries.values())
                         )
@@ -81,14 +84,15 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 @asynccontextmanager
 async def filled_region(
-    folder: Path, members: int, shards: int, *, clustered: bool = False
+    folder: Path, members: int, shards: int, servers: str = ""
 ) -> AsyncIterator[LocalAgent]:
     """One region whose board BOARD has this many members."""
     async with AsyncExitStack() as stack:
         urls = {}
-        if clustered:
+        if servers == CLUSTER:
             urls["bench"] = (await stack.enter_async_context(cluster(folder / "redis"))).url
-        settings = {"ring": {"shards": shards}}
+        settings: dict[str, dict[str, Any]] = {"ring": {"shards": shards}}
+        settings["redis"] = {"details": servers == WITH_DETAILS}
         ring = LocalRing(["bench"], folder=folder / "ring", redis_urls=urls, settings=settings)
         await stack.enter_async_context(ring)
         await _fill(ring["bench"], members)

@@ -1,6 +1,7 @@
 """A reader with TLS, tokens and Redis replicas, and the settings that it rejects."""
 
 import socket
+import tomllib
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
@@ -76,11 +77,12 @@ async def test_reader_with_tls_tokens_and_replicas(tmp_path):
 async def test_commands_of_the_manual(tmp_path):
     """The reader of one page serves the public board of the other."""
     port = free_port()
-    (start,) = (fence.body for fence in fences(page("docs/operations/readers.md")))
+    start, details = (fence.body for fence in fences(page("docs/operations/readers.md")))
     (publish,) = scripts("docs/operations/security.md", "Public boards")
     async with AsyncExitStack() as stack:
         redis = await rank_servers.start_server(stack, tmp_path / "redis", "--save", "")
-        ring = LocalRing(["eu"], settings={"ring": {"shards": 1}}, redis_urls={"eu": redis.url})
+        settings = {"ring": {"shards": 1}} | tomllib.loads(details)
+        ring = LocalRing(["eu"], settings=settings, redis_urls={"eu": redis.url})
         await stack.enter_async_context(ring)
         session = await stack.enter_async_context(aiohttp.ClientSession())
         url = f"http://127.0.0.1:{port}"
