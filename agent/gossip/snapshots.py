@@ -6,6 +6,7 @@ A snapshot is a backup (agent/store/archive.py) that is made for new agents, whi
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import shutil
 from collections.abc import Callable
@@ -29,6 +30,8 @@ FOLDER = "snapshots"
 KEPT_S = 600.0  # a snapshot is offered for so long, and kept for so long after it was last read
 READING_S = 30.0  # since a part was read: its reader is still there
 RETRY_S = 30.0  # after one could not be made
+STALLED_S = 300.0  # without progress, before new agents are told to use another seed
+CHECK_BYTES_PER_S_MIN = 10_000_000  # the integrity check reports no progress, so it gets extra time
 ROOM_FACTOR = 2  # an uncompressed copy is there for a moment as well
 
 
@@ -73,6 +76,7 @@ class SnapshotServer:
         )
         self._stopping = False
         self._made = 0
+        self._stalls_at_s = math.inf  # on the event loop's clock; moved by the writing thread
 
     async def run(self) -> None:
         """Make and remove snapshots until cancelled."""
@@ -89,7 +93,7 @@ class SnapshotServer:
         try:
             await self._make()
         finally:
-            self._is_wanted = False
+            self._is_wanted, self._stalls_at_s = False, math.inf
         return KEPT_S / 10
 
     async def offer(self, call: Call) -> bytes:
@@ -97,7 +101,7 @@ class SnapshotServer:
 
         Raises:
             ExchangeRefused: malformed.
-            Unavailable: (`busy`) no snapshot can be made.
+            Unavailable: (`busy`) no snapshot can be made, or making it has stalled.
         """
         self._peers.check_joined()
         want, has = array(tuple(call.body), "snapshot", 2)
@@ -162,12 +166,15 @@ class SnapshotServer:
     def _want(self) -> None:
         if self._loop.error:
             raise Unavailable("busy", f"cannot create a snapshot: {self._loop.error}")
+        if asyncio.get_running_loop().time() > self._stalls_at_s:
+            raise Unavailable("busy", "cannot create a snapshot: it has stopped making progress")
         self._is_wanted = True
         self._loop.wake()
 
     async def _make(self) -> None:
         loop = asyncio.get_running_loop()
-        making = loop.run_in_executor(None, self._write)
+        self._stalls_at_s = loop.time() + STALLED_S
+        making = loop.run_in_executor(None, self._write, loop.time)
         try:
             path, id_, size = await asyncio.shield(making)
         except asyncio.CancelledError:
@@ -180,23 +187,24 @@ class SnapshotServer:
             await asyncio.to_thread(former.path.unlink, missing_ok=True)
         logger.info("snapshot_made", bytes=size, cells=self._peers.queue.cells)
 
-    def _write(self) -> tuple[Path, bytes, int]:
+    def _write(self, now_s: Callable[[], float]) -> tuple[Path, bytes, int]:
         """Write a snapshot, on a thread; the one before is kept until it is complete."""
         self._folder.mkdir(exist_ok=True)
         self._made += 1
         path = self._folder / f"snapshot-{self._made}"
-        needed = ROOM_FACTOR * self._database.stat().st_size + self._room
+        database_bytes = self._database.stat().st_size
+        needed = ROOM_FACTOR * database_bytes + self._room
         if shutil.disk_usage(self._folder).free < needed:
             raise StoreError(f"{needed} bytes of free disk space are required")
-        write_backup(
-            self._database, path, self._now_ms(), progress=self._check_stopping, with_lists=False
-        )
-        _, id_ = verify(path, self._check_stopping)
-        return path, id_, path.stat().st_size
 
-    def _check_stopping(self, _stage: str, _done: int, _total: int) -> None:
-        if self._stopping:
-            raise StoreError("the agent is stopping")
+        def progress(_stage: str, _done: int, _total: int) -> None:
+            if self._stopping:
+                raise StoreError("the agent is stopping")
+            self._stalls_at_s = now_s() + STALLED_S + database_bytes / CHECK_BYTES_PER_S_MIN
+
+        write_backup(self._database, path, self._now_ms(), progress=progress, with_lists=False)
+        _, id_ = verify(path, progress)
+        return path, id_, path.stat().st_size
 
     async def _expire(self) -> None:
         snapshot = self._snapshot

@@ -32,7 +32,6 @@ logger = structlog.get_logger()
 
 PART, NOTE = "bootstrap.part", "bootstrap.json"
 PATIENCE_S = 20.0  # without one byte of progress, before a seed is given up
-MAKING_S = 300.0  # for a seed to make its copy
 ASK_AGAIN_S = 0.25
 PART_BYTES_MIN = 16 * 1024  # on a link where larger ones do not arrive in time
 TOLD_EVERY_S = 2.0
@@ -159,17 +158,27 @@ async def _fetched(
     fetching: _Fetching,
     tell: Callable[[str], None],
 ) -> bool:
-    """Fetch a seed's snapshot from the first missing byte; returns whether it is complete."""
+    """Fetch a seed's snapshot from the first missing byte; returns whether it is complete.
+
+    Creating the snapshot has no time limit: a seed that stops making progress responds `busy`.
+    """
     loop = asyncio.get_running_loop()
     began_s, began_at = loop.time(), fetching.done
     last_s = told_s = began_s
     largest = length = max(1, min(config.gossip.chunk_bytes_max, PART_BYTES_MAX))
     size = cells = 0
+    first_boot = None
     tell("waiting for a seed to create a snapshot")
     while True:
         try:
             if not size:
-                offer = await _made(calls, link, fetching.id)
+                offer = unpack_offer(await calls.send(link, Kind.SNAPSHOT, WANT, fetching.id))
+                first_boot = first_boot or offer.sender.boot
+                if not offer.id:
+                    if offer.sender.boot == first_boot:  # a seed in a crash loop never finishes
+                        last_s = loop.time()
+                    await asyncio.sleep(ASK_AGAIN_S)
+                    continue
                 await asyncio.to_thread(fetching.begin, offer.id, link.url)
                 size, cells, began_at = offer.size, offer.cells, fetching.done
                 last_s = loop.time()
@@ -206,18 +215,6 @@ async def _fetched(
 def _for_good(error: Exception) -> bool:
     """Whether asking this seed again is of no use."""
     return not isinstance(error, ExchangeRefused) or error.reason != "unreachable"
-
-
-async def _made(calls: SnapshotClient, link: PeerConnection, has: bytes) -> Offer:
-    """Wait until a seed has made its snapshot."""
-    ends = asyncio.get_running_loop().time() + MAKING_S
-    while not (offer := unpack_offer(await calls.send(link, Kind.SNAPSHOT, WANT, has))).id:
-        if asyncio.get_running_loop().time() > ends:
-            raise ExchangeRefused(
-                "busy", f"the seed did not create a snapshot within {MAKING_S:.0f} s"
-            )
-        await asyncio.sleep(ASK_AGAIN_S)
-    return offer
 
 
 async def _adopted(path: Path, database: Path, identity_above: Callable[[int], Identity]) -> bool:
