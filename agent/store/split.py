@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -46,18 +46,34 @@ def check_shards(config: Config) -> None:
     """
     now = config.ring.shards
     for shard in config.served:
-        mine = config_of(config, shard).agent.data_dir / DATABASE
-        for shards in (count for count in SHARDS if count != now):
-            former = replace(config, ring=replace(config.ring, shards=shards))
-            for other in range(shard % min(now, shards), shards, min(now, shards)):
-                database = config_of(former, other).agent.data_dir / DATABASE
-                if database.exists() and (not mine.exists() or lacks_writes(mine, database)):
-                    raise ConfigError(
-                        "ring.shards",
-                        f"shard {shard} of {now} would lack scores that are in {database}",
-                        hint="run 'tallyring ring split' after doubling `ring.shards`; the shard"
-                        " count cannot be reduced; move that file away if it is no longer needed",
-                    )
+        if database := newer_database(config, shard, SHARDS):
+            raise ConfigError(
+                "ring.shards",
+                f"shard {shard} of {now} would lack scores that are in {database}",
+                hint="run 'tallyring ring split' with --to after raising `ring.shards`; the"
+                " shard count cannot be reduced; move that file away if it is no longer needed",
+            )
+
+
+def newer_database(config: Config, shard: int, counts: Iterable[int]) -> Path | None:
+    """Find a database of one of these other shard counts with writes that the shard lacks."""
+    now, mine = config.ring.shards, database_of(config, shard)
+    for shards in (count for count in counts if count != now):
+        for other in range(shard % min(now, shards), shards, min(now, shards)):
+            database = database_of(with_shards(config, shards), other)
+            if database.exists() and (not mine.exists() or lacks_writes(mine, database)):
+                return database
+    return None
+
+
+def with_shards(config: Config, shards: int) -> Config:
+    """The same configuration with another shard count."""
+    return replace(config, ring=replace(config.ring, shards=shards))
+
+
+def database_of(config: Config, shard: int) -> Path:
+    """The path of a shard's database on this machine, which need not exist."""
+    return config_of(config, shard).agent.data_dir / DATABASE
 
 
 def lacks_writes(shard: Path, source: Path) -> bool:
@@ -78,7 +94,7 @@ def make_shard(
     database: Path,
     identity_above: Callable[[int], Identity],
     former_ring: str,
-    part: tuple[int, int],
+    part: tuple[int, int, int],
     progress: Progress = in_silence,
 ) -> int:
     """Make a shard's database, in a folder that is there whole or not at all.
@@ -86,7 +102,7 @@ def make_shard(
     Args:
         backup: of the shard that is split.
         former_ring: the name of that shard's ring.
-        part: the shard, and how many there are now.
+        part: the arguments of `keep_shard`.
 
     Returns how many cells it has.
 
@@ -112,15 +128,19 @@ def make_shard(
     return cells
 
 
-def keep_shard(connection: sqlite3.Connection, shard: int, shards: int) -> int:
-    """Delete the members of other shards, in one transaction; returns how many cells are left."""
+def keep_shard(connection: sqlite3.Connection, shard: int, shards: int, factor: int = 2) -> int:
+    """Delete the members of other shards, in one transaction; returns how many cells are left.
+
+    Args:
+        shards: the new shard count, which is `factor` times the previous one.
+    """
 
     def is_mine(member: bytes) -> bool:
         return shard_of(member, shards) == shard
 
     connection.create_function("is_mine", 1, is_mine, deterministic=True)
     connection.execute("BEGIN IMMEDIATE")
-    _keep_final_marks(connection, shard, shards)
+    _keep_final_marks(connection, shard, is_first_split=shards == factor)
     sketch, top = SKETCH_MEMBER, bytes([Kind.TOP])
     connection.execute(
         f"DELETE FROM cells WHERE {_OF_BOARDS} AND CASE WHEN member <> ? THEN NOT is_mine(member)"  # noqa: S608 -- constants
@@ -175,7 +195,7 @@ def convert_before_split(database: Path, shards: int, *, dry_run: bool) -> None:
         raise StoreError(f"{database}: {damage(error)}") from error
 
 
-def _keep_final_marks(connection: sqlite3.Connection, shard: int, shards: int) -> None:
+def _keep_final_marks(connection: sqlite3.Connection, shard: int, *, is_first_split: bool) -> None:
     """Leave the marks of final standings only in shard 0, under the kinds of a sharded ring."""
     connection.execute("DELETE FROM final_chunks")
     if shard:
@@ -187,7 +207,7 @@ def _keep_final_marks(connection: sqlite3.Connection, shard: int, shards: int) -
     ).fetchall()
     for run, space, slot, major, minor, body in cells:
         key, renamed = (run, space, slot), SHARDED_KINDS.get(slot[0])
-        if not shard and renamed is not None and shards == 2:
+        if not shard and renamed is not None and is_first_split:
             new = renamed.to_bytes() + slot[1:]
             mark = fingerprint((MARKS_SPACE, space, new, major, minor, body, 0, 0))
             connection.execute(
