@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import click
 
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
+from cluster.helm_values import helm_values
 from cluster.sizing import Size, Workload, measured_costs, size_of, wait_ms
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -80,18 +81,26 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     "--readers", is_flag=True, help="Plan readers even if the agents could serve the reads."
 )
 @click.option("--redundant", is_flag=True, help="Add machines, so that any one of them may fail.")
+@click.option("--helm", is_flag=True, help="Print a values file for the Helm chart.")
 @json_option
-def size(rank_bytes: int | None, profiles: int | None, as_json: bool, **workload: Any) -> None:
+def size(
+    rank_bytes: int | None, profiles: int | None, helm: bool, as_json: bool, **workload: Any
+) -> None:
     """Estimate the shards, machines and memory needed per region.
 
     See docs/operations/sizing.md for the assumptions.
     """
-    costs = measured_costs()
+    if helm and as_json:
+        raise click.UsageError("--helm and --json cannot be combined")
+    game, costs = Workload(**workload, profiles=profiles or 0), measured_costs()
     costs = replace(costs, rank_bytes=rank_bytes or costs.rank_bytes)
     try:
-        found = size_of(Workload(**workload, profiles=profiles or 0), costs)
+        found = size_of(game, costs)
     except ValueError as error:
         raise CommandError(str(error), "split the game into several rings") from None
+    if helm:
+        click.echo(helm_values(game, costs))
+        return
     if as_json:
         what, times = found.full_first
         waits = {"at_peak": wait_ms(found, 1.0), "at_twice": wait_ms(found, 2.0)}

@@ -1,0 +1,76 @@
+"""Converts a size estimate into values for the chart in deploy/helm."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+from cluster.sizing import (
+    BUSY_MAX,
+    MEMORY_USED_MAX,
+    SHARD_COUNTS,
+    UnitCosts,
+    Workload,
+    size_of,
+)
+
+MIB, GIB = 2**20, 2**30
+SHARD_MILLI_CPU_MIN, SHARD_MEMORY_MIB_MIN = 250, 1_024  # the estimate omits background work
+REDIS_MILLI_CPU_MIN, REDIS_MEMORY_MIB_MIN = 100, 256
+DATABASE_COPIES = 3  # a snapshot needs free space of twice the database
+DISK_USED_MAX, VOLUME_GIB_MIN = 0.8, 10
+READERS_MIN, READERS_PEAK_FACTOR = 2, 2
+
+
+def helm_values(load: Workload, costs: UnitCosts) -> str:
+    """Return a values file for one region. The chart runs two replicas of each group by default.
+
+    Raises:
+        ValueError: the load exceeds the maximum number of shards.
+    """
+    size = size_of(replace(load, redundant=False), costs)
+    machines = min(size.machines - size.reader_machines, size.shards)
+    groups = next(count for count in SHARD_COUNTS if count >= machines)
+    shard_cores = size.busy["the processes of the shards"] + size.busy["flush processes"]
+    shard_mib = math.ceil(size.agents_bytes / size.shards / MEMORY_USED_MAX / MIB)
+    database_bytes = size.disk_bytes - size.finals_bytes
+    volume_bytes = (DATABASE_COPIES * database_bytes + size.outage_disk_bytes_per_day) / groups
+    lines = [
+        f"shards: {size.shards}",
+        "agents:",
+        f"  groups: {groups}",
+        f"  milliCpuPerShard: {max(SHARD_MILLI_CPU_MIN, _milli_cpu(shard_cores))}",
+        f"  memoryMiBPerShard: {max(SHARD_MEMORY_MIB_MIN, shard_mib)}",
+        f"  storage: {_volume(volume_bytes)}",
+        f"  shard0Storage: {_volume(volume_bytes + size.finals_bytes)}",
+    ]
+    if size.reader_processes:
+        lines += [
+            "readers: # rank reads must send details=false",
+            "  enabled: true",
+            f"  min: {READERS_MIN}",
+            f"  max: {READERS_PEAK_FACTOR * size.reader_processes}",
+        ]
+    redis_mib = max(REDIS_MEMORY_MIB_MIN, math.ceil(size.redis_bytes / MEMORY_USED_MAX / MIB))
+    if size.redis_servers > 1 or load.redundant:
+        replicas = ", with a replica each" if load.redundant else ""
+        needed = f"primaries: {size.redis_servers}{replicas}; total maxmemory: {redis_mib}mb"
+        lines += ["redis:", f"  external: true # {needed}"]
+    else:
+        milli_cpu = max(REDIS_MILLI_CPU_MIN, _milli_cpu(size.busy["Redis"]))
+        request_mib = math.ceil(redis_mib / MEMORY_USED_MAX)  # maxmemory excludes fragmentation
+        lines += [
+            "redis:",
+            f"  maxmemory: {redis_mib}mb",
+            "  resources:",
+            f"    requests: {{cpu: {milli_cpu}m, memory: {request_mib}Mi}}",
+        ]
+    return "\n".join(lines)
+
+
+def _milli_cpu(peak_cores: float) -> int:
+    return math.ceil(1_000 * peak_cores / BUSY_MAX)
+
+
+def _volume(used_bytes: float) -> str:
+    return f"{max(VOLUME_GIB_MIN, math.ceil(used_bytes / DISK_USED_MAX / GIB))}Gi"
