@@ -12,6 +12,7 @@
 #   make lint                         run ruff, import-linter and mypy
 #   make format                       apply ruff's fixes and formatting
 #   make docs                         regenerate the references and the OpenAPI document
+#   make kubernetes                   regenerate deploy/kubernetes from the Helm chart (needs helm)
 #   make typescript                   rebuild the TypeScript client (needs npm)
 #   make pictures                     regenerate the console screenshots (needs chromium)
 #   make clean                        remove caches and build products (distclean: .venv too)
@@ -45,7 +46,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try demo check test test-date test-shards bench soak lint format docs typescript pictures clean distclean
+.PHONY: help try demo check test test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -107,6 +108,9 @@ format: $(STAMP)
 
 docs: $(STAMP)
 	$(BIN)/python -m tests.unit.references
+
+kubernetes: $(STAMP)
+	$(BIN)/python -m tests.integration.kubernetes.manifests
 
 typescript: $(STAMP)
 	$(BIN)/python -m tests.unit.client_types

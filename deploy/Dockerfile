@@ -4,7 +4,7 @@ FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN python -m venv --without-pip /opt/tallyring \
- && pip --python /opt/tallyring install --no-cache-dir -c constraints.txt '.[otel]'
+ && pip --python /opt/tallyring install --no-cache-dir -c constraints.txt '.[backup,otel]'
 
 FROM python:3.11-slim-bookworm
 COPY --from=build /opt/tallyring /opt/tallyring

@@ -1,3 +1,11 @@
+# Generated from deploy/helm by `make kubernetes`. Do not edit.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: tallyring}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {"app":"tallyring"}}
+---
 # For clients: routes only to agents that accept writes.
 apiVersion: v1
 kind: Service
@@ -16,75 +24,71 @@ spec:
   selector: {app: tallyring}
   ports: [{name: http, port: 7401}]
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: tallyring}
-spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app: tallyring}}
----
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: tallyring}
+metadata:
+  name: tallyring
+  labels: {"app":"tallyring"}
+  annotations: {tallyring/shards: "1", tallyring/storage: 20Gi}
 spec:
   serviceName: tallyring-peers
   replicas: 2
   podManagementPolicy: Parallel
-  selector: {matchLabels: {app: tallyring}}
+  selector: {matchLabels: {"app":"tallyring"}}
   template:
     metadata:
-      labels: {app: tallyring}
+      labels: {"app":"tallyring"}
     spec:
       enableServiceLinks: false # otherwise a service named `tallyring-redis` would set TALLYRING_REDIS_PORT
       terminationGracePeriodSeconds: 60
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {matchLabels: {app: tallyring}}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: secrets
+          secret: {secretName: "tallyring", defaultMode: 0440}
+        - name: tmp
+          emptyDir: {}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {"app":"tallyring"}}
       containers:
         - name: agent
-          image: tallyring
-          ports: [{name: http, containerPort: 7401}]
-          envFrom: [{configMapRef: {name: tallyring}}]
+          image: "tallyring"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          envFrom:
+            - configMapRef: {name: tallyring}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TALLYRING_AGENT_NAME, value: $(TALLYRING_AGENT_REGION)-$(POD_NAME)}
             - {name: TALLYRING_RING_ADVERTISE, value: "http://$(POD_NAME).$(PEER_DOMAIN):7401"}
+          resources:
+            requests: {cpu: 1000m, memory: 1024Mi}
+            limits: {memory: 2048Mi}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/tallyring}
+            - {name: secrets, mountPath: /run/tallyring, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+          ports: [{name: http, containerPort: 7401}]
           # Checks only the process: a restart does not help with bootstrap, disk or Redis problems.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
-          # Ready while writes are accepted, even if Redis is down. Add `&for=ranks` for read-only clients.
           readinessProbe:
             httpGet: {path: "/readyz?shard=all", port: http}
             timeoutSeconds: 3
             periodSeconds: 5
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain
-          resources: # per shard; see docs/operations/sizing.md
-            requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/tallyring}
-            - {name: secrets, mountPath: /run/tallyring, readOnly: true}
-            - {name: tmp, mountPath: /tmp}
-      volumes:
-        - name: secrets
-          secret: {secretName: tallyring, defaultMode: 0440}
-        - name: tmp
-          emptyDir: {}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -1,4 +1,5 @@
-# The region's rank store. Agents rebuild it, so it needs no volume. Omit it if you already run Redis.
+# Generated from deploy/helm by `make kubernetes`. Do not edit.
+# The region's rank store. Agents rebuild it, so it needs no volume.
 apiVersion: v1
 kind: Service
 metadata: {name: tallyring-valkey}
@@ -20,12 +21,11 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 999, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: valkey
-          image: valkey/valkey:8.1
+          image: "valkey/valkey:8.1"
           command: [valkey-server, --save, "", --dir, /tmp]
           ports: [{containerPort: 6379}]
           readinessProbe: {tcpSocket: {port: 6379}}
-          resources:
-            requests: {cpu: 500m, memory: 1Gi}
+          resources: {"requests":{"cpu":"500m","memory":"1Gi"}}
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

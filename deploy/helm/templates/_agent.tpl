@@ -1,0 +1,36 @@
+{{/* A container with an agent's identity and volume. Takes (list $ GROUP). */}}
+{{- define "tallyring.agent" -}}
+{{- $root := first . }}
+{{- $shards := (last .).shards }}
+{{- $values := $root.Values }}
+{{- include "tallyring.container" $root }}
+envFrom:
+  - configMapRef: {name: {{ $root.Release.Name }}}
+  {{- with $values.backup.secret }}
+  - secretRef: {name: {{ quote . }}}
+  {{- end }}
+env:
+  - name: POD_NAME
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  - {name: TALLYRING_AGENT_NAME, value: $(TALLYRING_AGENT_REGION)-$(POD_NAME)}
+  - {name: TALLYRING_RING_ADVERTISE, value: "{{ include "tallyring.scheme" $root }}://$(POD_NAME).$(PEER_DOMAIN):7401"}
+  {{- if gt (int $values.agents.groups) 1 }}
+  - {name: TALLYRING_AGENT_RUN, value: {{ join "," $shards | quote }}}
+  - {name: TALLYRING_AGENT_LISTEN_BASE, value: "true"}
+  {{- end }}
+  {{- with include "tallyring.redisUrl" $root }}
+  {{- nindent 2 . }}
+  {{- end }}
+  {{- if $values.backup.to }}
+  - {name: TALLYRING_BACKUP_TO, value: {{ quote $values.backup.to }}}
+  - {name: TALLYRING_BACKUP_EVERY, value: {{ quote $values.backup.every }}}
+  - {name: TALLYRING_BACKUP_KEEP, value: {{ quote $values.backup.keep }}}
+  {{- end }}
+{{- $memory := mul (len $shards) $values.agents.memoryMiBPerShard }}
+resources:
+  requests: {cpu: {{ mul (len $shards) $values.agents.milliCpuPerShard }}m, memory: {{ $memory }}Mi}
+  limits: {memory: {{ mul 2 $memory }}Mi}
+volumeMounts:
+  - {name: data, mountPath: /var/lib/tallyring}
+  {{- include "tallyring.mounts" $root | nindent 2 }}
+{{- end }}

@@ -1,0 +1,62 @@
+{{- /* Rejects what values.schema.json cannot express. Renders nothing. */}}
+{{- $name := .Release.Name }}
+{{- $shards := int .Values.shards }}
+{{- $count := int .Values.agents.groups }}
+{{- $groups := include "tallyring.groups" . | fromYamlArray }}
+
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+{{- fail "release name: use at most 40 characters from a-z 0-9 -, starting with a letter" }}
+{{- end }}
+{{- $agent := printf "%s-%s-0" .Values.region (last $groups).name }}
+{{- if gt (len $agent) 64 }}
+{{- fail (printf "region: the agent name %s is longer than 64 characters" $agent) }}
+{{- end }}
+{{- if and .Values.regions (not (hasKey .Values.regions .Values.region)) }}
+{{- fail (printf "regions: must include this region, %s" .Values.region) }}
+{{- end }}
+{{- if gt $count $shards }}
+{{- fail (printf "agents.groups: must be at most shards (%d), got %d" $shards $count) }}
+{{- end }}
+{{- if and .Values.split (eq $shards 1) }}
+{{- fail "split: requires at least 2 shards" }}
+{{- end }}
+{{- if gt (int .Values.readers.min) (int .Values.readers.max) }}
+{{- fail (printf "readers.min: must be at most readers.max (%d)" (int .Values.readers.max)) }}
+{{- end }}
+{{- if and .Values.tls.mutual (not .Values.tls.secret) }}
+{{- fail "tls.mutual: requires tls.secret" }}
+{{- end }}
+{{- $seconds := dict }}
+{{- range $field, $text := pick .Values.backup "every" "keep" }}
+{{- $unit := regexFind "[smhd]" $text }}
+{{- $_ := get (dict "s" 1 "m" 60 "h" 3600 "d" 86400) $unit | mul (trimSuffix $unit $text) | set $seconds $field }}
+{{- end }}
+{{- if lt $seconds.keep $seconds.every }}
+{{- fail (printf "backup.keep: must be at least backup.every (%s)" .Values.backup.every) }}
+{{- end }}
+{{- $managed := "^(PEER_DOMAIN|TALLYRING_(AGENT_(REGION|NAME|LISTEN|LISTEN_BASE|DATA_DIR|RUN)|RING_(NAME|ADVERTISE|SEEDS|SHARDS|MACHINES)|REDIS_URL|TLS_(CERT_FILE|KEY_FILE|MUTUAL)|BACKUP_(TO|EVERY|KEEP)))$" }}
+{{- range $variable, $_ := .Values.settings }}
+{{- if or (regexMatch $managed $variable) (and $.Values.tls.secret (eq $variable "TALLYRING_TLS_CA_FILE")) }}
+{{- fail (printf "settings.%s: the chart sets this variable from its other values" $variable) }}
+{{- end }}
+{{- end }}
+
+{{- /* The rest needs a cluster: `lookup` finds nothing under `helm template`. */}}
+{{- range $claim := (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $labels := $claim.metadata.labels | default dict }}
+{{- $installed := get $labels "group" | default "0-of-1" | splitList "-" | last | int }}
+{{- if and (eq (get $labels "app") $name) (ne $installed $count) }}
+{{- fail (printf "agents.groups: must stay %d, or the pods would not find the data in volume %s" $installed $claim.metadata.name) }}
+{{- end }}
+{{- end }}
+{{- range $group := $groups }}
+{{- $running := lookup "apps/v1" "StatefulSet" $.Release.Namespace $group.name }}
+{{- $installed := dig "metadata" "annotations" "tallyring/shards" $shards $running | int }}
+{{- $storage := dig "metadata" "annotations" "tallyring/storage" $group.storage $running }}
+{{- if ne $installed $shards }}
+{{- fail (printf "shards: must stay %d while StatefulSet %s exists; see \"Add shards\" in docs/operations/kubernetes.md" $installed $group.name) }}
+{{- end }}
+{{- if ne $storage $group.storage }}
+{{- fail (printf "agents.storage or agents.shard0Storage: must stay %s while StatefulSet %s exists; see \"Grow the volumes\" in docs/operations/kubernetes.md" $storage $group.name) }}
+{{- end }}
+{{- end }}

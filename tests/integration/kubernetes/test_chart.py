@@ -1,0 +1,110 @@
+"""The chart's values, and the files that are generated from it. No cluster is needed."""
+
+import pytest
+import yaml
+from click.testing import CliRunner
+
+from cluster.commands.size import size
+from cluster.sizing import Workload, measured_costs, size_of
+from tests.integration.kubernetes.manifests import generated_files, needs, template
+from tests.unit.documents import ROOT
+
+pytestmark = needs("helm")
+REQUIRED = ("--set", "region=eu,image=tallyring")
+
+
+def rendered(values):
+    result = template(*REQUIRED, values=values)
+    assert result.returncode == 0, result.stderr
+    documents = filter(None, yaml.safe_load_all(result.stdout))
+    return {(each["kind"], each["metadata"]["name"]): each for each in documents}
+
+
+def volume_bytes(stateful_set):
+    (claim,) = stateful_set["spec"]["volumeClaimTemplates"]
+    return int(claim["spec"]["resources"]["requests"]["storage"].removesuffix("Gi")) * 2**30
+
+
+def test_generated_files_are_current():
+    stored = {file.name: file.read_text() for file in (ROOT / "deploy/kubernetes").iterdir()}
+    assert stored == generated_files(), "run: make kubernetes"
+
+
+@pytest.mark.parametrize("players", [1_000, 5_000_000, 25_000_000])
+def test_sized_values_run_each_shard_once_with_enough_disk(players):
+    estimate = size_of(Workload(players), measured_costs())
+    objects = rendered(CliRunner().invoke(size, f"--players {players} --helm").output)
+    groups = [each for (kind, _), each in objects.items() if kind == "StatefulSet"]
+    shards = []
+    for group in groups:
+        (container,) = group["spec"]["template"]["spec"]["containers"]
+        variables = {entry["name"]: entry.get("value") for entry in container["env"]}
+        run = variables.get("TALLYRING_AGENT_RUN")
+        shards += map(int, run.split(",")) if run else range(estimate.shards)
+        budget = objects["PodDisruptionBudget", group["metadata"]["name"]]
+        assert budget["spec"]["selector"] == group["spec"]["selector"]
+        assert volume_bytes(group) > estimate.other_disk_bytes
+    assert sorted(shards) == [*range(estimate.shards)]
+    assert volume_bytes(groups[0]) > estimate.shard_0_disk_bytes
+    has_readers = ("HorizontalPodAutoscaler", "tallyring-readers") in objects
+    assert has_readers == bool(estimate.reader_processes)
+    assert (("Deployment", "tallyring-valkey") in objects) == (estimate.redis_servers == 1)
+
+
+def test_default_volume_holds_a_million_players():
+    estimate = size_of(Workload(1_000_000), measured_costs())
+    assert volume_bytes(rendered("")["StatefulSet", "tallyring"]) > estimate.disk_bytes
+
+
+def test_replicas_are_in_different_zones_by_default():
+    spec = rendered("{shards: 2, agents: {groups: 2}}")["StatefulSet", "tallyring-g1"]["spec"]
+    constraints = spec["template"]["spec"]["topologySpreadConstraints"]
+    (zones,) = (each for each in constraints if each["whenUnsatisfiable"] == "DoNotSchedule")
+    assert (spec["replicas"], zones["topologyKey"]) == (2, "topology.kubernetes.io/zone")
+    assert zones["labelSelector"] == spec["selector"]
+
+
+def test_other_seeds_and_a_service_account_reach_the_agents():
+    objects = rendered("{seeds: ['http://ap.example.com:7401'], backup: {serviceAccount: s3}}")
+    own = [f"http://tallyring-{number}.tallyring-peers.default.svc:7401" for number in (0, 1)]
+    seeds = objects["ConfigMap", "tallyring"]["data"]["TALLYRING_RING_SEEDS"]
+    assert seeds.split(",") == [*own, "http://ap.example.com:7401"]
+    pod = objects["StatefulSet", "tallyring"]["spec"]["template"]["spec"]
+    assert pod["serviceAccountName"] == "s3"
+
+
+def test_a_changed_setting_restarts_agents_and_readers():
+    before, after = (
+        rendered(
+            f"{{readers: {{enabled: true}}, settings: {{TALLYRING_AGENT_FACTS_MAX: {limit}}}}}"
+        )
+        for limit in (1, 80_000_000)
+    )
+    assert after["ConfigMap", "tallyring"]["data"]["TALLYRING_AGENT_FACTS_MAX"] == "80000000"
+    for key in (("StatefulSet", "tallyring"), ("Deployment", "tallyring-readers")):
+        assert before[key]["spec"]["template"] != after[key]["spec"]["template"]
+
+
+@pytest.mark.parametrize(
+    ("values", "field", "limit"),
+    [
+        ("shards: 3", "shards", "64"),
+        ("shard: 4", "shard", "not allowed"),
+        ("agents: {groups: 2}", "agents.groups", "at most shards (1)"),
+        ("agents: {replicas: 0}", "replicas", "1"),
+        ("agents: {storage: 20g}", "storage", "[GT]i"),
+        ("regions: {us: us.example.com}", "regions", "eu"),
+        ("readers: {min: 9}", "readers.min", "readers.max (8)"),
+        ("redis: {maxmemory: 1Gi}", "maxmemory", "[mg]b"),
+        ("backup: {to: /backups}", "backup", "s3://"),
+        ("backup: {every: 2h, keep: 90m}", "backup.keep", "backup.every (2h)"),
+        ("tls: {mutual: true}", "tls.mutual", "tls.secret"),
+        ("split: true", "split", "2 shards"),
+        ("settings: {TALLYRING_RING_SHARDS: 4}", "settings.TALLYRING_RING_SHARDS", "other values"),
+    ],
+)
+def test_bad_values_name_the_field_and_limit(values, field, limit):
+    result = template(*REQUIRED, values=values)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert field in result.stderr
+    assert limit in result.stderr

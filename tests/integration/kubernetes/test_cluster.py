@@ -1,0 +1,314 @@
+"""docs/operations/kubernetes.md against a real API server, with the pods run as processes."""
+
+import asyncio
+import shutil
+import signal
+import ssl
+from collections import Counter
+from contextlib import ExitStack, suppress
+from functools import partial
+from itertools import count, cycle
+from pathlib import Path
+
+import aiohttp
+import pytest
+import redis.asyncio as redis
+import yaml
+
+from tests.integration.fixtures.local_ring_rig import ask, members
+from tests.integration.fixtures.projection_rig import valkey
+from tests.integration.fixtures.regions_rig import at
+from tests.integration.kubernetes.control_plane import PROGRAMS, control_plane
+from tests.integration.kubernetes.manifests import needs
+from tests.integration.kubernetes.pods import Network, pods_of
+from tests.unit.documents import ROOT, fences, page, sections
+from tests.waiting import eventually
+
+pytestmark = needs(*PROGRAMS, "openssl")
+MANUAL = sections(page("docs/operations/kubernetes.md"), 2)
+CREDENTIALS = ("ring.secret", "tokens.toml", "operator.token")
+SETTINGS = {
+    "TALLYRING_AGENT_CLOCK": "manual",
+    "TALLYRING_RING_CONFIRM_S": 1,
+    "TALLYRING_GOSSIP_BACKOFF_MAX_S": 1,
+}
+BOARD, MEMBERS, POLL_S = "/v1/boards/cup", [f"m{number}" for number in range(40)], 0.1
+DEFINITION = {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
+UPGRADE = "helm upgrade tallyring deploy/helm -f size.yaml -f values.yaml"
+
+
+@pytest.fixture(scope="module")
+def new_namespace(tmp_path_factory):
+    with control_plane(tmp_path_factory.mktemp("kubernetes")) as create:
+        yield create
+
+
+@pytest.fixture
+def cleanup():
+    with ExitStack() as stack:
+        yield stack
+
+
+def blocks(heading, language):
+    return [fence.body for fence in fences(MANUAL[heading]) if fence.info == language]
+
+
+def install(namespace, *headings, **values):
+    """Follow "Install" with the values of these other sections, and `values` on top."""
+    documented = {}
+    for heading in ("Install", *headings):
+        documented |= yaml.safe_load(*blocks(heading, "yaml"))
+    (namespace.folder / "values.yaml").write_text(yaml.safe_dump(documented | values))
+    namespace.run("".join(blocks("Install", "sh")))
+
+
+def start(cleanup, pods):
+    for pod in pods:
+        cleanup.callback(pod.stop)
+    return "".join(pod.start() for pod in pods)
+
+
+def behind(service, *regions):
+    return [pod for pods in regions for pod in pods.values() if service in pod.services]
+
+
+class Game:
+    """A client of one board, and the totals that it expects."""
+
+    def __init__(self, namespace, tls=None):
+        token = (namespace.folder / "operator.token").read_text().strip()
+        self.session = aiohttp.ClientSession(
+            headers={"Authorization": f"Bearer {token}"},
+            connector=aiohttp.TCPConnector(ssl=tls or True),
+        )
+        self._scheme, self._numbers = "https" if tls else "http", count()
+        self.totals, self.batches, self.failed_at = Counter(), Counter(), set()
+
+    async def request(self, pod, method, path, body=None):
+        """The document of a complete success, or else None."""
+        with suppress(aiohttp.ClientError):
+            url = f"{self._scheme}://{pod.address}:7401{path}"
+            status, document = await ask(self.session, method, url, body)
+            if status == 200 and not document.get("refused"):
+                return document
+        self.failed_at.add(pod)
+        return None
+
+    async def succeeds(self, *request):
+        await eventually(partial(self.request, *request), poll_s=POLL_S)
+
+    async def ready(self, pods):
+        async def is_ready(pod):
+            with suppress(aiohttp.ClientError):
+                return await pod.is_ready(self.session)
+
+        for pod in pods:
+            await eventually(partial(is_ready, pod), poll_s=POLL_S)
+
+    async def set_clocks(self, agents, days=0):
+        await self.ready(agents)
+        for pod in agents:
+            await self.succeeds(pod, "POST", "/v1/clock", {"now": at(days=days)})
+
+    async def write(self, endpoints, names=None):
+        """Send one batch, and retry at the next endpoint until it is acknowledged."""
+        number = next(self._numbers)
+        entries = [
+            {"member": member, "add": number + 1, "key": f"match-{number}", "at": at()}
+            for member in names or MEMBERS[number % 3 :: 3]
+        ]
+        body = {"entries": entries}
+        await eventually(
+            lambda: self.request(next(endpoints), "POST", f"{BOARD}/entries", body), poll_s=POLL_S
+        )
+        self.totals.update({entry["member"]: entry["add"] for entry in entries})
+        self.batches[endpoints] += 1
+
+    async def shows_totals(self, pod, path=f"{BOARD}/entries"):
+        async def standings():
+            document = await self.request(pod, "GET", path) or {"entries": ()}
+            return [(row["score"], row["member"]) for row in document["entries"]]
+
+        expected = sorted(((score, name) for name, score in self.totals.items()), reverse=True)
+        await eventually(standings, equals=expected, poll_s=POLL_S)
+
+
+async def install_two_regions(eu, us):
+    """Return each region's pods: two groups of two replicas, Valkey, and a reader in `eu`."""
+    network = Network()
+    layout = {"shards": 4, "agents": {"groups": 2}, "settings": SETTINGS}
+    regions = {}
+    for namespace, extras in ((eu, ["Readers"]), (us, [])):
+        name, (tls_commands,) = namespace.name, blocks("TLS", "sh")
+        if namespace is us:
+            (us.folder / "tls").mkdir()
+            for file in (*CREDENTIALS, "tls/ca.pem", "tls/ca.key"):
+                shutil.copy(eu.folder / file, us.folder / file)
+        tls_commands = tls_commands.replace("eu", name).replace("default", name)
+        namespace.run(tls_commands.replace("-readers", ",".join(["-readers", *network.addresses])))
+        install(namespace, "More regions", "TLS", *extras, region=name, **layout)
+        regions[name] = await pods_of(namespace, network, 5 + len(extras), f"{name}.example.com")
+    return regions
+
+
+async def assert_password_and_memory_limit(store):
+    password = store.environment(store.container)["REDIS_PASSWORD"]
+    async with redis.Redis(host=store.address, password=password) as client:
+        memory = await client.info("memory")
+    assert (memory["maxmemory"] > 0, memory["maxmemory_policy"]) == (True, "noeviction")
+    async with redis.Redis(host=store.address, retry=None) as client:
+        with pytest.raises(redis.AuthenticationError):
+            await client.ping()
+
+
+async def test_two_regions_lose_a_pod_under_load_and_certify(new_namespace, cleanup):
+    eu = new_namespace("eu")
+    regions = await install_two_regions(eu, new_namespace("us"))
+    start(cleanup, [pod for pods in regions.values() for pod in pods.values()])
+    agents = behind("tallyring", *regions.values())
+    (reader,) = behind("tallyring-readers", regions["eu"])
+    victim = regions["eu"]["tallyring-g0-0"]
+    tls = ssl.create_default_context(cafile=eu.folder / "tls/ca.pem")
+    game = Game(eu, tls)
+    async with game.session:
+        await game.set_clocks(agents)
+        await game.ready([reader])
+        for name in (*victim.names, "tallyring"):
+            async with game.session.get(
+                f"https://{victim.address}:7401/healthz", server_hostname=name
+            ):
+                pass  # the documented certificate covers the name
+        await game.succeeds(victim, "PUT", BOARD, DEFINITION)
+        routes = [cycle([reader]), *(cycle(behind("tallyring", pods)) for pods in regions.values())]
+        stop = asyncio.Event()
+
+        async def play(endpoints):
+            while not stop.is_set():
+                await game.write(endpoints)
+                await asyncio.sleep(POLL_S)
+
+        async def more_batches():
+            goal = game.batches + Counter(dict.fromkeys(routes, 8))
+            await eventually(lambda: game.batches >= goal)
+
+        async with asyncio.TaskGroup() as tasks:
+            for endpoints in routes:
+                tasks.create_task(play(endpoints))
+            await more_batches()
+            game.failed_at.clear()
+            victim.stop()
+            await more_batches()
+            assert victim in game.failed_at
+            stop.set()
+        (newcomer,) = members(0, 1, shards=4, prefix="new")  # in a shard of the victim
+        await game.write(cycle([reader]), [newcomer])
+        for pod in {reader, *agents} - {victim}:
+            await game.succeeds(pod, "GET", f"{BOARD}/entries/{newcomer}")
+        # What only the victim had acknowledged reaches the others when it returns with its volume.
+        victim.start()
+        await game.set_clocks([victim])
+        for pod in (reader, *agents):
+            await game.shows_totals(pod)
+
+        await game.set_clocks(agents, days=1)
+        final, certificates = f"{BOARD}/windows/day:{at()[:10]}/final", set()
+        for pod in (reader, *agents):
+            await game.shows_totals(pod, final)
+            certificate = (await game.request(pod, "GET", final))["certificate"]
+            certificates.add((certificate["hash"], certificate["mode"]))
+        assert [mode for _, mode in certificates] == ["unanimous"]
+    await assert_password_and_memory_limit(*behind("tallyring-valkey", regions["eu"]))
+
+
+async def test_shards_are_added_with_an_external_redis(new_namespace, cleanup, tmp_path):
+    network, namespace = Network(), new_namespace("split")
+    install(namespace, "External Redis", shards=1, settings=SETTINGS)
+    game = Game(namespace)
+    async with game.session, valkey(tmp_path) as server:
+        patch = f'{{"stringData": {{"redis.url": "{server.url}"}}}}'
+        namespace.run(f"kubectl patch secret tallyring -p '{patch}'")
+        agents = behind("tallyring", await pods_of(namespace, network, 2))
+        start(cleanup, agents)
+        await game.set_clocks(agents)
+        await game.succeeds(agents[0], "PUT", BOARD, DEFINITION)
+        for pod in agents:
+            await game.write(cycle([pod]))
+
+        values = namespace.folder / "values.yaml"
+        values.write_text(values.read_text().replace("shards: 1", "shards: 4"))
+        assert "shards: must stay 1" in namespace.attempt(UPGRADE).stderr
+        for pod in agents:
+            pod.stop(signal.SIGTERM)
+        namespace.run(*blocks("Add shards", "sh"))
+        agents = behind("tallyring", await pods_of(namespace, network, 2))
+        assert start(cleanup, agents).count(" of 4 has ") == 2 * 4
+        await game.set_clocks(agents)
+        for pod in agents:
+            await game.write(cycle([pod]))
+        for pod in agents:
+            await game.shows_totals(pod)
+            pod.stop()
+    namespace.run(UPGRADE)
+    (group,) = namespace.get("statefulsets").values()
+    assert "initContainers" not in group["spec"]["template"]["spec"]
+
+
+async def test_groups_are_fixed_and_volumes_grow(new_namespace):
+    namespace = new_namespace("volumes")
+    install(namespace, shards=2, agents={"groups": 1, "storageClass": "expandable"})
+    await pods_of(namespace, Network(), 3)
+    for change, error in (
+        ("agents.groups=2", "agents.groups: must stay 1"),
+        ("agents.shard0Storage=200Gi", "agents.shard0Storage: must stay"),
+    ):
+        assert error in namespace.attempt(f"{UPGRADE} --set {change}").stderr
+    namespace.run(  # as a storage driver would
+        """echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "none",
+        "metadata": {"name": "expandable"}, "allowVolumeExpansion": true}' | kubectl create -f -
+        kubectl patch pvc data-tallyring-0 --subresource status -p '{"status": {"phase": "Bound"}}'
+        """
+    )
+
+    def identities():
+        return {key: each["metadata"]["uid"] for key, each in namespace.get("pods,pvc").items()}
+
+    before = identities()
+    (commands,) = blocks("Grow the volumes", "sh")
+    namespace.run(f"{commands.strip()} --set agents.shard0Storage=200Gi")
+    await eventually(
+        lambda: namespace.get("statefulsets")["StatefulSet", "tallyring"]["status"]["replicas"],
+        equals=2,
+    )
+    assert identities() == before
+
+
+async def test_backup_values_reach_only_the_agents(new_namespace):
+    namespace = new_namespace("backups")
+    namespace.run("kubectl create secret generic tallyring-backup --from-literal=AWS_REGION=test")
+    install(namespace, "Backups", "Readers", pod={"nodeSelector": {"pool": "games"}})
+    pods = await pods_of(namespace, Network(), 4)
+    for pod in pods.values():
+        variables = pod.environment(pod.container)
+        assert ("AWS_REGION" in variables) == ("tallyring" in pod.services)
+        assert pod.spec["nodeSelector"] == {"pool": "games"}
+    agent = pods["tallyring-0"]
+    variables = agent.environment(agent.container)
+    backup = [variables[f"TALLYRING_BACKUP_{name}"] for name in ("TO", "EVERY", "KEEP")]
+    assert backup == ["s3://bucket/tallyring", "15m", "14d"]
+
+
+def test_generated_files_change_no_running_installation(new_namespace):
+    """`released/` is deploy/kubernetes as it was before the chart."""
+    namespace = new_namespace("kustomize")
+    overlay = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
+    (namespace.folder / "kustomization.yaml").write_text(overlay)
+
+    def apply(files):
+        shutil.copytree(files, namespace.folder / "tallyring/deploy/kubernetes", dirs_exist_ok=True)
+        namespace.run("kubectl apply -k .")
+        objects = namespace.get("statefulsets,deployments,services,pdb,configmaps")
+        return {key: each.get("spec") or each["data"] for key, each in objects.items()}
+
+    released = apply(Path(__file__).with_name("released"))
+    assert len(released) == 7
+    assert apply(ROOT / "deploy/kubernetes") == released
