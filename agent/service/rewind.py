@@ -179,7 +179,7 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     if not batch.from_ms <= batch.to_ms <= now_ms + AHEAD_MS_MAX:
         text = f"must be between `from_ms` and {AHEAD_MS_MAX} ms after the agent's clock ({now_ms})"
         raise OutOfRange("out_of_range", text, field="to_ms")
-    members = {}
+    window, members = board.resolve(request.window, now_ms).id, {}
     for index, each in enumerate(batch.members):
         field = f"members[{index}]"
         name, shard = name_bytes(each.member, f"{field}.member"), services.shards.of(each.member)
@@ -188,7 +188,6 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
         if name in members:
             raise Malformed("is listed twice", field=f"{field}.member")
         members[name] = _cells(board, each.start, field), _cells(board, each.end, field)
-    window = board.resolve(request.window, now_ms).id
     interval = Interval(batch.from_ms, batch.from_ms, batch.to_ms, batch.open_ended)
     by = context.caller.name
     receipt = await services.queue.submit(
