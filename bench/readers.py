@@ -84,7 +84,9 @@ async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 yield await _agent_share(meter, (agent.port, reader.port), players, query, layout)
             if shards == 1:
                 name = f"reader CPU per {RANK}, {layout}"
-                yield await _beside_service(name, stack, meter, reader.port, players, place / "pg")
+                yield await _beside_service(
+                    name, stack, meter, reader.port, players, folder / f"pg-{details}"
+                )
                 memory_mib = resident_bytes_of(pids[1]) / workload.MIB
                 yield Figure(f"memory of a reader, {layout}", "MiB", (memory_mib,))
             elif details:

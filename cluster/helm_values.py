@@ -46,7 +46,7 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
     ]
     if size.reader_processes:
         lines += [
-            "readers: # rank reads must send details=false",
+            "readers: # rank reads must send details=false, unless redis.details is set",
             "  enabled: true",
             f"  min: {READERS_MIN}",
             f"  max: {READERS_PEAK_FACTOR * size.reader_processes}",

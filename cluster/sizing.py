@@ -31,7 +31,7 @@ class UnitCosts:
     """Measured costs. bench/unit_costs.py names the figure behind each field.
 
     result_us, read_us: under a game's mix of small requests. A read includes one top-100 page.
-    reader_us: what such a read with `details=false` costs a reader, on 16 shards.
+    reader_us: what such a read costs a reader, on 16 shards and with details in Redis.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 

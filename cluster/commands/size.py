@@ -115,6 +115,7 @@ def size(
         say("All final standings are stored on the machines that run shard 0.")
     if found.reader_processes:
         say("Rank reads must send details=false, so that readers do not call the shards.")
+        say("Alternatively, set redis.details, which needs more Redis memory.")
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
         say(f"{name} {_waits(wait_ms(found, load))}.")
     what, times = found.full_first
