@@ -11,7 +11,7 @@ from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
 from tests.waiting import eventually
 
 LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
-LONG_RUNNING |= {"profile export", "profile import", "reader", "backups verify"}
+LONG_RUNNING |= {"profile export", "profile import", "reader", "backups verify", "board rewind"}
 DAY = "day:2026-11-30"
 FINAL = path("boards", "laps", "windows", DAY, "final")
 
