@@ -104,6 +104,8 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
 
     `groups` names the member's group, or its tier, in any of the board's groupings. An omitted
     grouping keeps its group, and null leaves it.
+
+    With `skip_closed`, an entry that no window of its board accepts is skipped instead of rejected.
     """
 
     member: Name
@@ -115,6 +117,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     key: KeyText | None = None
     data: Data = None
     groups: EntryGroups | None = None
+    skip_closed: bool | None = None
 
 
 class BoardEntry(Entry, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, gc=False):

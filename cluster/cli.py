@@ -28,12 +28,13 @@ COMMANDS = {
     },
     "Boards": {
         "board": ("board.board", "List, show, define, reset and retire boards."),
-        "certify": ("finals.certify", "Certify a closed window without unreachable agents."),
+        "certify": ("certify.certify", "Revise a window, or certify it without some agents."),
         "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
     "Moderation": {
         "ban": ("bans.ban", "Hide a member from one board or all boards."),
         "unban": ("bans.unban", "Lift a ban."),
+        "disqualify": ("disqualify.disqualify", "Remove a member from one window, or undo that."),
         "bans": ("bans.bans", "List active bans."),
         "results": ("results.results", "List a member's stored results."),
         "retract": ("results.retract", "Permanently retract one result."),

@@ -54,6 +54,9 @@ PARTIAL = Query(
 )
 PROFILES = Query("profiles", "boolean", "Add the member's `profile`, or null, to each row.", False)
 DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anything.", False)
+COMPARISON = Query(
+    "comparison", "string", "The `changes.id` of an earlier dry run, to wait for its comparison."
+)
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
@@ -116,7 +119,7 @@ LOCAL_SHARD = Query(
     "`all` for every shard of this machine, or the number of one. Default: this process only.",
 )
 LOST_GENERATION = Query("generation", "integer", "Defaults to the newest generation with entries.")
-REASON = Query("reason", "string", "Reason for lifting the ban, up to 500 characters.")
+REASON = Query("reason", "string", "Reason to record, up to 500 characters.")
 BOARD = Query(
     "board", "string", "Return only bans that apply to this board, including global bans."
 )

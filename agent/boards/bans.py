@@ -1,12 +1,13 @@
 """Bans hide members from pages and ranks, whatever they score.
 
-A ban is a causal-length flag of a member for one board, or for all (the empty name): odd means
-banned, and the greater length wins, so a lift and a new ban have their order everywhere. Changing a
-ban that stands raises its length by 2. Beside it stands its history, a cell for each change, of
-which the newest of each agent are kept. Scores go on being counted: a lifted ban brings them back.
+A ban is a causal-length flag of a member for one *scope*: all boards (the empty text), one board
+(its name), or one window (`window_scope`), which users know as a disqualification. Odd means
+banned, and the greater length wins, so a lift and a new ban have their order everywhere. Changing
+an active ban raises its length by 2. Its history has a cell for each change, of which the newest of
+each agent are kept. Scores are still counted: lifting a ban brings them back.
 
-    C board                 (length, until_ms, [reason, by, at_ms])
-    C board NUL n agent     (length, until_ms, the same): n = length modulo HISTORY_BANS_MAX
+    C scope                 (length, until_ms, [reason, by, at_ms])
+    C scope NUL n agent     (length, until_ms, the same): n = length modulo HISTORY_BANS_MAX
 
 A ban for ever has the greatest `until_ms`: of two bans at once the longer one stands.
 
@@ -35,17 +36,33 @@ from agent.crdt.space import BANS_SPACE
 from agent.limits import BODY_BYTES_MAX, HISTORY_BANS_MAX, INT64_MAX
 
 EVERYWHERE = ""
-"""The board name of a ban on all boards."""
+"""The scope of a ban on all boards."""
+_SEPARATOR = "/"  # never part of a board's name
 FOREVER_MS = INT64_MAX
 EXPIRED_MAX = 2_000  # returned at once; lifting them wakes the collector for the next
 BY_ITSELF = "until"
-"""The author of a lift that an agent writes when a ban expires."""
+"""The author of what an agent writes because a ban has expired."""
+
+
+def window_scope(board: str, generation: int, window: str) -> str:
+    """The scope of one window, by its ID. The format is frozen."""
+    return f"{board}{_SEPARATOR}{generation}{_SEPARATOR}{window}"
+
+
+def board_in(scope: str) -> str:
+    """The board of a scope; empty for all boards."""
+    return scope.partition(_SEPARATOR)[0]
+
+
+def scopes_over(scope: str) -> tuple[str, str, str]:
+    """A scope and those that contain it, possibly with repetitions."""
+    return scope, board_in(scope), EVERYWHERE
 
 
 class Ban(NamedTuple):
     """A ban, or its lift, from its cell. `until_ms`: when it expires; None: never."""
 
-    board: str
+    scope: str
     length: int
     until_ms: int | None
     reason: str
@@ -57,16 +74,21 @@ class Ban(NamedTuple):
         """Whether the member is banned by it."""
         return self.length % 2 == 1
 
+    @property
+    def is_expiry(self) -> bool:
+        """Whether it is a lift that no operator made."""
+        return not self.on and self.by == BY_ITSELF
 
-def ban_key(member: bytes, board: str) -> Key:
+
+def ban_key(member: bytes, scope: str) -> Key:
     """The cell of a member's ban."""
-    return (BANS_SPACE, member, bytes([Kind.FLAG]) + board.encode())
+    return (BANS_SPACE, member, bytes([Kind.FLAG]) + scope.encode())
 
 
-def history_key(member: bytes, board: str, length: int, agent: str) -> Key:
+def history_key(member: bytes, scope: str, length: int, agent: str) -> Key:
     """The cell that keeps one change of a ban."""
     number = (length % HISTORY_BANS_MAX).to_bytes(2)
-    slot = bytes([Kind.FLAG]) + board.encode() + b"\0" + number + agent.encode()
+    slot = bytes([Kind.FLAG]) + scope.encode() + b"\0" + number + agent.encode()
     return (BANS_SPACE, member, slot)
 
 
@@ -81,32 +103,37 @@ def lifted(current: Value | None, reason: str, by: str, at_ms: int) -> Value | N
     return flag.off(current, body.pack([reason, by, at_ms], "reason", BODY_BYTES_MAX))
 
 
-def ban_of(board: str, value: Value) -> Ban:
+def ban_of(scope: str, value: Value) -> Ban:
     """The ban in a cell; of an unreadable body only what its numbers hold."""
     content = body.unpack(value[2])
     reason, by, at_ms = "", "", 0
     if isinstance(content, list) and len(content) == 3:
         reason, by = str(content[0]), str(content[1])
         at_ms = content[2] if type(content[2]) is int else 0
-    return Ban(board, value[0], value[1] if 0 < value[1] < FOREVER_MS else None, reason, by, at_ms)
+    return Ban(scope, value[0], value[1] if 0 < value[1] < FOREVER_MS else None, reason, by, at_ms)
 
 
-def history_of(slots: Iterable[tuple[bytes, Value]], board: str) -> list[Ban]:
-    """All changes of a member's bans on one board that are kept, newest first."""
-    start = bytes([Kind.FLAG]) + board.encode() + b"\0"
-    bans = [ban_of(board, value) for slot, value in slots if slot.startswith(start)]
+def is_undecided(value: Value | None) -> bool:
+    """Whether a cell has neither an active ban nor an operator's lift."""
+    return value is None or ban_of("", value).is_expiry
+
+
+def history_of(slots: Iterable[tuple[bytes, Value]], scope: str) -> list[Ban]:
+    """The kept changes of a member's bans in one scope, newest first."""
+    start = bytes([Kind.FLAG]) + scope.encode() + b"\0"
+    bans = [ban_of(scope, value) for slot, value in slots if slot.startswith(start)]
     return sorted(bans, key=lambda ban: (ban.length, ban.at_ms), reverse=True)
 
 
 def ban_in(row: Row) -> tuple[bytes, str] | None:
-    """The (member, board) whose ban a row changes; None for one of the history or another space."""
+    """The (member, scope) whose ban a row changes; None for one of the history or another space."""
     if row.space != BANS_SPACE or row.slot[0] != Kind.FLAG or b"\0" in row.slot:
         return None
     return row.member, row.slot[1:].decode(errors="replace")
 
 
 def bans_in(slots: Iterable[tuple[bytes, Value]]) -> list[Ban]:
-    """The active bans among a member's cells, by board."""
+    """The active bans among a member's cells, by scope."""
     return [
         ban_of(slot[1:].decode(errors="replace"), value)
         for slot, value in sorted(slots)
@@ -114,7 +141,7 @@ def bans_in(slots: Iterable[tuple[bytes, Value]]) -> list[Ban]:
     ]
 
 
-_Expiries: TypeAlias = dict[str, int]  # board -> when a member's ban expires, in ms
+_Expiries: TypeAlias = dict[str, int]  # scope -> when a member's ban expires, in ms
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(dict[bytes, _Expiries]).decode
 _MAP_32 = b"\xdf"  # MessagePack's header of a map, followed by its size in four bytes
@@ -140,14 +167,14 @@ class BanIndex:
             index._buckets = index._buckets.replaced(number, bucket)
         return index
 
-    def _boards(self, member: bytes) -> _Expiries:
+    def _scopes(self, member: bytes) -> _Expiries:
         bucket = self._buckets[index_of(member)]
         return _unpack(bucket).get(member, {}) if bucket and member in bucket else {}
 
-    def hides(self, member: bytes, board: str) -> bool:
-        """Whether a member is shown nowhere on a board."""
-        boards = self._boards(member)
-        return board in boards or EVERYWHERE in boards
+    def hides(self, member: bytes, scope: str) -> bool:
+        """Whether a member is banned in a scope, or in one that contains it."""
+        scopes = self._scopes(member)
+        return bool(scopes) and not scopes.keys().isdisjoint(scopes_over(scope))
 
 
 class Bans(BanIndex):
@@ -162,11 +189,11 @@ class Bans(BanIndex):
     def __init__(self) -> None:
         super().__init__()
         self._expiries: Buckets[int] = Buckets(FOREVER_MS)  # the earliest in each bucket
-        # board -> the sum of the digests of its banned members; who is banned everywhere is there
+        # scope -> the sum of the digests of its banned members; who is banned everywhere is there
         # alone
         self._sums: dict[str, int] = {}
         self._members = 0
-        self.standing = 0  # active bans, by member and board
+        self.standing = 0  # active bans, by member and scope
 
     @classmethod
     def loaded(cls, rows: Iterable[Row]) -> Bans:
@@ -174,13 +201,13 @@ class Bans(BanIndex):
         bans, expiries = cls(), dict[int, int]()
         packed, sizes = defaultdict[int, bytearray](bytearray), Counter[int]()
         for member, its in groupby(rows, attrgetter("member")):
-            boards = {at[1]: row.minor for row in its if (at := ban_in(row)) and row.major % 2}
-            if boards:
+            scopes = {at[1]: row.minor for row in its if (at := ban_in(row)) and row.major % 2}
+            if scopes:
                 index = index_of(member)
-                packed[index] += _pack(member) + _pack(boards)
+                packed[index] += _pack(member) + _pack(scopes)
                 sizes[index] += 1
-                expiries[index] = min(expiries.get(index, FOREVER_MS), _earliest([boards]))
-                bans._count(member, boards, 1)
+                expiries[index] = min(expiries.get(index, FOREVER_MS), _earliest([scopes]))
+                bans._count(member, scopes, 1)
         buckets = (
             (index, _MAP_32 + n.to_bytes(4) + packed.pop(index)) for index, n in sizes.items()
         )
@@ -188,7 +215,7 @@ class Bans(BanIndex):
         return bans
 
     def __len__(self) -> int:
-        """How many members are banned on any board."""
+        """How many members are banned in any scope."""
         return self._members
 
     def copy(self) -> Bans:
@@ -208,76 +235,77 @@ class Bans(BanIndex):
     def take(self, row: Row) -> None:
         """Take over one changed cell; one of the history is passed over."""
         if place := ban_in(row):
-            member, board = place
-            boards = self._boards(member)
-            boards.pop(board, None)
+            member, scope = place
+            scopes = self._scopes(member)
+            scopes.pop(scope, None)
             if flag.is_on(row.value):
-                boards[board] = row.minor
-            self._set(member, boards)
+                scopes[scope] = row.minor
+            self._set(member, scopes)
 
     def drop(self, member: bytes) -> None:
         """Forget a member, whose cells cease to exist."""
-        if self._boards(member):
+        if self._scopes(member):
             self._set(member, {})
 
-    def _set(self, member: bytes, boards: _Expiries) -> None:
+    def _set(self, member: bytes, scopes: _Expiries) -> None:
         index = index_of(member)
         members = _unpack(bucket) if (bucket := self._buckets[index]) else {}
         self._count(member, members.pop(member, {}), -1)
-        self._count(member, boards, 1)
-        if boards:
-            members[member] = boards
+        self._count(member, scopes, 1)
+        if scopes:
+            members[member] = scopes
         self._buckets = self._buckets.replaced(index, _pack(members) if members else b"")
         if (earliest_ms := _earliest(members.values())) != self._expiries[index]:
             self._expiries = self._expiries.replaced(index, earliest_ms)
 
-    def _count(self, member: bytes, boards: _Expiries, sign: int) -> None:
+    def _count(self, member: bytes, scopes: _Expiries, sign: int) -> None:
         """Add a member's bans to the counts and sums, or subtract them."""
-        if boards:
+        if scopes:
             self._members += sign
-            self.standing += sign * len(boards)
+            self.standing += sign * len(scopes)
             digest = sign * int.from_bytes(blake2b(member, digest_size=32).digest())
-            for board in (EVERYWHERE,) if EVERYWHERE in boards else boards:
-                self._sums[board] = self._sums.get(board, 0) + digest
+            for scope in (EVERYWHERE,) if EVERYWHERE in scopes else scopes:
+                self._sums[scope] = self._sums.get(scope, 0) + digest
 
     def lifted(self, before: Bans, rows: Iterable[Row]) -> list[tuple[bytes, str]]:
-        """The bans, as (member, board), that these changed cells ended."""
+        """The bans, as (member, scope), that these changed cells ended."""
         if self is before:
             return []
         return [
-            (member, board)
-            for member, board in filter(None, map(ban_in, rows))
-            if board in before._boards(member) and board not in self._boards(member)
+            (member, scope)
+            for member, scope in filter(None, map(ban_in, rows))
+            if scope in before._scopes(member) and scope not in self._scopes(member)
         ]
 
-    def hides(self, member: bytes, board: str) -> bool:
-        """Whether a member is shown nowhere on a board."""
-        return self._members > 0 and super().hides(member, board)
+    def hides(self, member: bytes, scope: str) -> bool:
+        """Whether a member is banned in a scope, or in one that contains it."""
+        return self._members > 0 and super().hides(member, scope)
 
-    def hidden(self, board: str) -> list[bytes]:
-        """All members that are banned on a board. This reads all bans."""
+    def hidden(self, scope: str) -> list[bytes]:
+        """All members that are hidden in a scope. This reads all bans."""
+        over = scopes_over(scope)
         return [
             member
             for _, bucket in self._buckets
-            for member, boards in _unpack(bucket).items()
-            if board in boards or EVERYWHERE in boards
+            for member, scopes in _unpack(bucket).items()
+            if not scopes.keys().isdisjoint(over)
         ]
 
-    def hidden_sum(self, board: str) -> int:
-        """The sum of the digests of all members that are banned on a board."""
-        return sum(self._sums.get(each, 0) for each in {board, EVERYWHERE})
+    def hidden_sum(self, scope: str) -> int:
+        """The sum of the digests of the bans that hide members in a scope."""
+        return sum(self._sums.get(each, 0) for each in {*scopes_over(scope)})
 
     def over(self, now_ms: int) -> list[tuple[bytes, str]]:
-        """(member, board) of up to EXPIRED_MAX bans that have expired and are not lifted yet."""
+        """(member, scope) of up to EXPIRED_MAX bans that have expired and are not lifted yet."""
         expired = (
-            (until_ms, member, board)
+            (until_ms, member, scope)
             for index in indexes_at_most(self._expiries, now_ms)
-            for member, boards in _unpack(self._buckets[index]).items()
-            for board, until_ms in boards.items()
+            for member, scopes in _unpack(self._buckets[index]).items()
+            for scope, until_ms in scopes.items()
             if 0 < until_ms <= now_ms
         )
         return [each[1:] for each in sorted(islice(expired, EXPIRED_MAX))]
 
 
 def _earliest(members: Iterable[_Expiries]) -> int:
-    return min([ms for boards in members for ms in boards.values() if ms > 0], default=FOREVER_MS)
+    return min([ms for scopes in members for ms in scopes.values() if ms > 0], default=FOREVER_MS)

@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import msgspec
 
 from agent.boards import definition as definitions
+from agent.boards.bans import window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition
 from agent.boards.rules.base import CountedBoard, ScoringRule
@@ -88,6 +90,11 @@ class BoardWindow(NamedTuple):
         return self.board.computes(self.window.id)
 
     @property
+    def scope(self) -> str:
+        """Its scope for bans."""
+        return window_scope(self.board.name, self.board.generation, self.window.id)
+
+    @property
     def space(self) -> bytes:
         """The space of its cells."""
         return self.counted.space_of(self.window)
@@ -119,6 +126,7 @@ class Board(CountedBoard):
     readable: bool
     slidings: tuple[SlidingWindow, ...]
     opens: Mapping[str, int] = field(default_factory=dict)
+    first_ends: definitions.FirstEnds = field(default_factory=dict)
     overruled: tuple[Overruled, ...] = ()
     cells: BoardCells = field(default_factory=dict)
     _scoring: ScoringRule | None = field(init=False, repr=False, compare=False)
@@ -235,7 +243,7 @@ def board_of(name: str, cells: BoardCells) -> Board:
     if definition is not None:
         try:
             check_budget(definition)
-            counted = _counted(name, generation, definition, content.opens)
+            counted = _counted(name, generation, definition, content)
         except (OutOfRange, Malformed):  # a generation beyond 32 bits has no space
             definition = None
     return Board(
@@ -249,6 +257,7 @@ def board_of(name: str, cells: BoardCells) -> Board:
         counted=counted,
         slidings=() if definition is None else _slidings(definition, counted),
         opens=content.opens,
+        first_ends=content.first_ends,
         overruled=tuple(overruled),
         cells=cells,
         has_adjusted_registers=REGISTERS_MARKER in cells,
@@ -257,13 +266,14 @@ def board_of(name: str, cells: BoardCells) -> Board:
 
 
 def _counted(
-    name: str, generation: int, definition: Definition, opens: Mapping[str, int]
+    name: str, generation: int, definition: Definition, content: definitions.DefinitionBody
 ) -> tuple[CountedSeries, ...]:
+    shape_of = partial(definitions.shape_of, definition, first_ends=content.first_ends)
     return tuple(
         CountedSeries(
             series,
-            encode_space(Space(name, generation, definitions.shape_of(definition, series), "")),
-            opens.get(series.name, TIME_MS_MIN),
+            encode_space(Space(name, generation, shape_of(series), "")),
+            content.opens.get(series.name, TIME_MS_MIN),
             shown,
         )
         for series, shown in definition.counted()

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from agent.boards import definition as definitions
-from agent.boards.definition import Definition
+from agent.boards.definition import Definition, FirstEnds
 from agent.boards.windows.series import Series, Window
 from agent.crdt.cell import Value
 from agent.crdt.slot import name_of
@@ -34,6 +34,7 @@ class Overruled:
     version: int
     definition: Definition
     present: int
+    first_ends: FirstEnds | None = None
 
     @property
     def generations(self) -> tuple[int, ...]:
@@ -50,7 +51,7 @@ class Overruled:
         Raises:
             Malformed: a generation that no space has.
         """
-        shape = definitions.shape_of(self.definition, series)
+        shape = definitions.shape_of(self.definition, series, self.first_ends)
         return encode_space(Space(self.board, generation, shape, ""))
 
     def window(self, text: str | None, now_ms: int) -> tuple[Series, Window] | None:
@@ -79,7 +80,15 @@ def overruled_of(
     if content.definition is None or content.definition == winner:
         return []
     generation, version = divmod(value[0], 1 << GENERATION_SHIFT)
-    lost = Overruled(board, name_of(slot), generation, version, content.definition, present)
+    lost = Overruled(
+        board,
+        name_of(slot),
+        generation,
+        version,
+        content.definition,
+        present,
+        content.first_ends or None,
+    )
     try:
         for number in lost.generations:
             lost.prefix(lost.series()[0], number)

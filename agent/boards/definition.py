@@ -7,7 +7,8 @@ that cells of different shapes never meet, and its encoding is frozen: tests/gol
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 import msgpack
 import msgspec
@@ -77,6 +78,12 @@ class Rate(Numbers, frozen=True, forbid_unknown_fields=True):
 
 
 ALL = WindowSpec("all")
+
+FirstEnds: TypeAlias = Mapping[str, int]
+"""By repeating season whose `end` was changed, the one that it was defined with, in ms.
+
+That one stays in its shape, so that it keeps its scores.
+"""
 
 
 class Definition(
@@ -406,7 +413,7 @@ def _within(text: str, field: str, most_ms: int) -> int:
     return ms
 
 
-def shape_of(definition: Definition, series: Series) -> bytes:
+def shape_of(definition: Definition, series: Series, first_ends: FirstEnds | None = None) -> bytes:
     """The 8-byte digest of what the numbers in the windows of one series depend on.
 
     blake2b-8 over the msgpack array [format, rule, order, results, zone, start_ms, end_ms], and
@@ -417,7 +424,9 @@ def shape_of(definition: Definition, series: Series) -> bytes:
     given = [option for option in options if option is not None]
     if named := {name: value for name, value in definition.named_shaping.items() if value}:
         given.append(named)
-    packed: bytes = msgpack.packb([1, rule, order, results or "", *series.shape_parts, *given])
+    *parts, end_ms = series.shape_parts
+    parts.append((first_ends or {}).get(series.name, end_ms))
+    packed: bytes = msgpack.packb([1, rule, order, results or "", *parts, *given])
     return hashlib.blake2b(packed, digest_size=8).digest()
 
 
@@ -472,10 +481,10 @@ def opening(
     Raises:
         Conflict: (`board_conflict`) a new window has begun already, and has no next beginning.
     """
-    before = {(series.name, series.shape_parts) for series, _ in old.counted()}
+    before = {series.name for series, _ in old.counted()}
     opens_ms = {}
     for series, _ in new.counted():
-        if (series.name, series.shape_parts) in before:
+        if series.name in before:
             if series.name in opens:
                 opens_ms[series.name] = opens[series.name]
             continue
@@ -492,7 +501,10 @@ def opening(
 
 
 def to_body(
-    definition: Definition | None, seen: dict[str, int], opens: dict[str, int] | None = None
+    definition: Definition | None,
+    seen: dict[str, int],
+    opens: dict[str, int] | None = None,
+    first_ends: FirstEnds | None = None,
 ) -> bytes:
     """The body of a definition's cell. None retires the board.
 
@@ -508,6 +520,8 @@ def to_body(
     content: dict[str, Any] = {"retired": True}
     if definition is not None:
         content = {"definition": msgspec.to_builtins(definition)}
+        if first_ends:  # inside the definition, which older versions then do not read at all
+            content["definition"]["first_ends"] = first_ends
         if opens:
             content["opens"] = opens
     known = sorted(seen.items(), key=lambda item: item[1])
@@ -528,6 +542,7 @@ class DefinitionBody(msgspec.Struct, frozen=True):
     seen: dict[str, int]
     readable: bool = True
     opens: dict[str, int] = {}
+    first_ends: FirstEnds = {}
 
 
 def from_body(data: bytes) -> DefinitionBody:
@@ -541,8 +556,10 @@ def from_body(data: bytes) -> DefinitionBody:
         seen = msgspec.convert(document.get("seen", {}), dict[str, int])
         if document.get("retired") is True:
             return DefinitionBody(None, seen)
-        definition = msgspec.convert(document.get("definition"), Definition)
+        fields = document.get("definition")
+        first_ends = msgspec.convert(fields.pop("first_ends", {}), dict[str, int])
+        definition = msgspec.convert(fields, Definition)
         opens = msgspec.convert(document.get("opens", {}), dict[str, int])
-        return DefinitionBody(check(definition), seen, opens=opens)
-    except (AttributeError, ValueError, Malformed, OutOfRange, OverflowError):
+        return DefinitionBody(check(definition), seen, opens=opens, first_ends=first_ends)
+    except (AttributeError, TypeError, ValueError, Malformed, OutOfRange, OverflowError):
         return DefinitionBody(None, {}, readable=False)

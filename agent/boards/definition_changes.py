@@ -13,7 +13,8 @@ from typing import NamedTuple, TypeAlias
 from agent.boards import definition as definitions
 from agent.boards.catalog import Board, Catalog
 from agent.boards.conflicting_definitions import GENERATION_SHIFT
-from agent.boards.definition import COUNTERS, Definition
+from agent.boards.definition import COUNTERS, Definition, FirstEnds
+from agent.boards.season_ends import check_new_seasons, first_ends_after
 from agent.boards.windows.record_buckets import KEYS_GENERATIONS, keys_generation
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
@@ -62,11 +63,12 @@ def check_expected(catalog: Catalog, name: str, expected: frozenset[str] | None)
 
 
 class Version(NamedTuple):
-    """The version that a definition would get; `opens` as in agent/boards/definition.py."""
+    """The version that a definition would get; see `to_body` in agent/boards/definition.py."""
 
     generation: int
     number: int
     opens: dict[str, int]
+    first_ends: FirstEnds | None = None
 
 
 def next_version(
@@ -82,6 +84,7 @@ def next_version(
     if name == COUNTERS:
         raise _built_in()
     board = catalog.find(name)
+    check_new_seasons(definition, board.definition if board else None)
     if board is None:
         if len(catalog) >= BOARDS_MAX:
             raise TooLarge(f"boards: the limit of {BOARDS_MAX} boards has been reached")
@@ -100,7 +103,8 @@ def next_version(
         return None
     definitions.changeable(board.definition, definition, name)
     opens = definitions.opening(board.definition, dict(board.opens), definition, name, now_ms)
-    return Version(board.generation, board.version + 1, opens)
+    first_ends = first_ends_after(board.definition, board.first_ends, definition, now_ms)
+    return Version(board.generation, board.version + 1, opens, first_ends)
 
 
 def define(catalog: Catalog, agent: str, name: str, new: Definition, hlc: int) -> Writes:
@@ -150,6 +154,7 @@ def reset(
         return [generation]
     if name == COUNTERS:
         raise _built_in()
+    check_new_seasons(new, board.definition)
     version = Version(number, 1, {})
     return [_definition(board, agent, name, version, new, hlc), generation]
 
@@ -180,7 +185,8 @@ def _definition(
     new: Definition | None,
     hlc: int,
 ) -> tuple[Key, Value]:
-    body = definitions.to_body(new, {} if board is None else board.seen(), version.opens)
+    seen = {} if board is None else board.seen()
+    body = definitions.to_body(new, seen, version.opens, version.first_ends)
     major = (version.generation << GENERATION_SHIFT) | version.number
     key = (BOARDS_SPACE, name.encode(), slot_of_name(Kind.DEFINITION, agent))
     return key, (major, hlc, body)

@@ -34,6 +34,7 @@ from agent.finals.certified import CertifiedWindows
 from agent.finals.changes import FinalChanges
 from agent.finals.conversion.converter import Converter
 from agent.finals.deadline import with_deadline
+from agent.finals.expired_bans import ExpiredBans
 from agent.finals.expiry import collected_of, shared_expiry
 from agent.finals.late import LateChanges
 from agent.finals.making import ListMaker
@@ -41,12 +42,14 @@ from agent.finals.other_shards import OtherShards
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import Part
 from agent.finals.peer_calls import FinalCalls
+from agent.finals.previews import Previews
 from agent.finals.shard_calls import SHARD_CHUNK, PartQuery, Report, Survey
 from agent.finals.steps import (
     Action,
     CopyStandings,
     FetchRows,
     Finish,
+    KeepOut,
     MakeKey,
     PendingWindow,
     Say,
@@ -79,7 +82,7 @@ logger = structlog.get_logger()
 WINDOWS_AT_ONCE = 16
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
-STEPS = {MakeKey: "make_key", SumStandings: "sum", CopyStandings: "copy"}
+STEPS = {MakeKey: "make_key", SumStandings: "sum", KeepOut: "keep_out", CopyStandings: "copy"}
 COPY_REST_MAX_S = 60.0  # after a failed copy; otherwise as long as it took
 
 
@@ -151,6 +154,8 @@ class Certifier:
         self.supply.on_stored = self._stored
         self.converter = Converter(queue, readers, shards, calls, self.changes, self.supply)
         self._maker = ListMaker(queue, self.lists, shards, self.own)
+        self.expired_bans = ExpiredBans(queue, scans, self.lists, self.supply)
+        self.previews = Previews(queue, self._maker, self.lists, self.expired_bans)
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._survey_loop = BackgroundLoop("surveying_shards", self._survey, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -266,7 +271,7 @@ class Certifier:
         loops = [self.own.loop, self.late.loop, self.converter.loop]
         if not self._shards.own:
             self.lists.remove_unfinished()
-            loops += [self._loop, self._survey_loop, self.supply.loop]
+            loops += [self._loop, self._survey_loop, self.supply.loop, self.previews.loop]
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._readers.watch())
@@ -422,7 +427,7 @@ class Certifier:
             unreachable=self._calls.unreachable(),
         )
         window.fetching = isinstance(action, FetchRows)
-        window.obstacle = window.error if isinstance(action, CopyStandings) else ""
+        window.obstacle = window.error if isinstance(action, CopyStandings | KeepOut) else ""
         match action:
             case Finish(kept):
                 await self._keep_only(space, kept)
@@ -442,9 +447,9 @@ class Certifier:
                     self._pending.pop(space, None)
                     self._cutoff.finished(space)
                 return False
-            case CopyStandings() if time.monotonic() < window.copy_after_s:
+            case CopyStandings() | KeepOut() if time.monotonic() < window.copy_after_s:
                 return False
-            case SumStandings() | CopyStandings() | Say():
+            case SumStandings() | KeepOut() | CopyStandings() | Say():
                 self._cutoff.attempted(space, final.version)
         return await self._take(action, space, window, state)
 
@@ -468,26 +473,36 @@ class Certifier:
                     await self._queue.submit(MakeHashKey(secrets.token_bytes(KEY_BYTES)))
                 case SumStandings():
                     await self.own.sum(space, window, state)
-                case CopyStandings():
-                    return await self._copy(action, window)
+                case KeepOut() | CopyStandings():
+                    return await self._attempt(action, window)
         return True
 
-    async def _copy(self, copy: CopyStandings, window: PendingWindow) -> bool:
-        """Make a list. A failure, such as a lack of disk space, must not delay other windows."""
-        began_s, window.copied = time.monotonic(), {}
+    async def _attempt(self, action: KeepOut | CopyStandings, window: PendingWindow) -> bool:
+        """Take a step whose failure, such as a lack of disk space, must not delay other windows."""
+        began_s = time.monotonic()
         try:
-            await self._keep_only(copy.window.space, copy.final.hashes)  # those of former digests
-            copied = await self._maker.make(copy)
+            if isinstance(action, KeepOut):
+                await self.expired_bans.keep_out(action.window, action.final)
+                window.bans_checked, is_done = action.basis, True
+            else:
+                is_done = await self._copy(action, window)
         except TallyringError as error:
             if words_of(error) != window.error:
-                fields = window_fields(copy.window.space)
+                fields = window_fields(action.window.space)
                 logger.warning("final_not_copied", **fields, error=words_of(error))
             now_s, window.error = time.monotonic(), words_of(error)
             window.copy_after_s = now_s + max(
                 self._interval_s, min(COPY_REST_MAX_S, now_s - began_s)
             )
             return False
-        window.error, window.copied = "", {} if copied is None else {copy.digest: copied}
+        window.error = ""
+        return is_done
+
+    async def _copy(self, copy: CopyStandings, window: PendingWindow) -> bool:
+        window.copied = {}
+        await self._keep_only(copy.window.space, copy.final.hashes)  # those of former digests
+        if (copied := await self._maker.make(copy)) is not None:
+            window.copied = {copy.digest: copied}
         return copied is not None
 
     async def _say(self, action: Say, window: PendingWindow) -> bool:

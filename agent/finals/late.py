@@ -115,7 +115,7 @@ class LateChanges:
         placed, known = state.catalog.placed(held.space), self._compared.get(held.space)
         if placed is None or state.marks.collects(held.space):
             return
-        moderation = state.bans.hidden_sum(placed.board.name), len(state.erased)
+        moderation = state.bans.hidden_sum(placed.scope), len(state.erased)
         is_known = known is not None and known[:2] == (held, moderation)
         if known is not None and is_known and not changed_since(state, held.space, known.late.lsn):
             return

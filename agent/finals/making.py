@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from typing import TypeVar
 
+from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import Ranked
-from agent.errors import TallyringError
+from agent.errors import TallyringError, Unavailable
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import basis_of
 from agent.finals.shard_calls import (
@@ -29,6 +31,8 @@ from agent.store.final_list import Held
 from agent.store.job import Job, run_job
 from agent.store.list_folder import ListFolder
 
+Result = TypeVar("Result")
+
 
 class ListMaker:
     """Makes one list at a time. It holds a page per shard in memory, whatever their size."""
@@ -43,7 +47,7 @@ class ListMaker:
             Unavailable: a shard did not respond.
             StoreError: the list cannot be written.
         """
-        placed, shards, made = copy.window, range(self._shards.count), None
+        placed, made = copy.window, None
         sorting = Sorting(copy.state.agent, secrets.randbits(63), placed.space, copy.final.version)
         try:
             sorts = await self._sort_all(sorting)
@@ -52,11 +56,27 @@ class ListMaker:
                 members = sum(each.members for each in sorts)
                 made = await run_job(partial(self._write, copy, sorting, members))
         except TallyringError:
-            await self._release_all(shards, Release(sorting, None, ""))
+            await self._release_all(Release(sorting, None, ""))
             raise
-        hidden_sum = hex(copy.state.bans.hidden_sum(placed.board.name))
-        await self._release_all(shards, Release(sorting, made, hidden_sum))
+        hidden_sum = hex(copy.state.bans.hidden_sum(placed.scope))
+        await self._release_all(Release(sorting, made, hidden_sum))
         return None if made is None else Copied(made.hash, sorts[0].lsn)
+
+    async def read(
+        self, placed: BoardWindow, use: Callable[[list[Iterator[Ranked]], Job], Result]
+    ) -> Result:
+        """Run a job over the sorted members of every shard, concurrently with `make`.
+
+        Raises:
+            Unavailable: a shard did not respond, or has another definition of the board.
+        """
+        sorting = Sorting(f"{self._queue.state.agent} reads", secrets.randbits(63), placed.space, 0)
+        try:
+            if any(each.basis != basis_of(placed) for each in await self._sort_all(sorting)):
+                raise Unavailable("busy", "the board's definition is being changed")
+            return await run_job(lambda job: use(self._shard_members(sorting, job), job))
+        finally:
+            await self._release_all(Release(sorting, None, ""))
 
     async def _sort_all(self, sorting: Sorting) -> list[Sorted]:
         while True:
@@ -69,11 +89,13 @@ class ListMaker:
                 return [each for each in results if each is not None]
 
     def _write(self, copy: CopyStandings, sorting: Sorting, members: int, job: Job) -> Held:
-        shards = [self._members(shard, sorting, job) for shard in range(self._shards.count)]
-        header, rows = merged_list(copy, shards)
+        header, rows = merged_list(copy, self._shard_members(sorting, job))
         return self._lists.add(
             sorting.space, header, rows, lambda: self._queue.state.erased, job.rest, members=members
         )
+
+    def _shard_members(self, sorting: Sorting, job: Job) -> list[Iterator[Ranked]]:
+        return [self._members(shard, sorting, job) for shard in range(self._shards.count)]
 
     def _members(self, shard: int, sorting: Sorting, job: Job) -> Iterator[Ranked]:
         for number in count():
@@ -85,7 +107,7 @@ class ListMaker:
                 return
             yield from page
 
-    async def _release_all(self, shards: range, release: Release) -> None:
+    async def _release_all(self, release: Release) -> None:
         async def release_in(shard: int) -> None:
             with suppress(TallyringError):  # the shard then compares its members with the list
                 if shard:
@@ -93,4 +115,4 @@ class ListMaker:
                 else:
                     await self._own.release(release)
 
-        await asyncio.gather(*map(release_in, shards))
+        await asyncio.gather(*map(release_in, range(self._shards.count)))

@@ -199,7 +199,7 @@ class OwnPart:
         self._discard(release.sorting.agent)
         if release.made is None or ordered is None or placed is None:
             return
-        if release.hidden_sum == hex(state.bans.hidden_sum(placed.board.name)):
+        if release.hidden_sum == hex(state.bans.hidden_sum(placed.scope)):
             await self._queue.submit(MarkUnchanged(*release.made, ordered.summed.lsn, state.bans))
 
     def _discard(self, agent: str) -> None:

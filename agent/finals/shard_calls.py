@@ -59,7 +59,7 @@ class PartQuery(NamedTuple):
 
 
 class Sorting(NamedTuple):
-    """One sort of a window's members in each shard. An agent has one at a time."""
+    """One sort of a window's members in each shard. Each `agent` value has one at a time."""
 
     agent: str
     id: int

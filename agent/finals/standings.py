@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import (
     SUM_MODULUS,
@@ -149,18 +150,24 @@ class Ordered:
             self._db.close()
 
 
+def merged(placed: BoardWindow, bans: Bans, shards: Iterable[Iterable[Ranked]]) -> Iterable[Ranked]:
+    """The sorted members of every shard in one order, without banned ones."""
+    members, scope = heapq.merge(*shards, reverse=not placed.encoding.low), placed.scope
+    if bans.hidden_sum(scope):
+        return (each for each in members if not bans.hides(each[2], scope))
+    return members
+
+
 def merged_list(
     copy: CopyStandings, shards: Iterable[Iterable[Ranked]]
 ) -> tuple[ListHeader, Iterator[FinalRow]]:
     """The list of final standings, from the sorted members of every shard."""
-    placed, bans = copy.window, copy.state.bans
+    placed = copy.window
     encoding, rewards = placed.encoding, rewards_in(placed.definition)
     header = ListHeader(rewards)
     if copy.state.shard is not None:
         header = ListHeader(rewards, (ListPart(True, rewards),), order_of(encoding))
-    members: Iterable[Ranked] = heapq.merge(*shards, reverse=not encoding.low)
-    if bans.hidden_sum(placed.board.name):
-        members = (each for each in members if not bans.hides(each[2], placed.board.name))
+    members = merged(placed, copy.state.bans, shards)
     return header, ranked_rows(members, placed.space, copy.key, shared=encoding.ties == "shared")
 
 
@@ -218,7 +225,7 @@ def differences(
         )
         return data
 
-    hides, erased = partial(state.bans.hides, board=placed.board.name), state.erased.closed
+    hides, erased = partial(state.bans.hides, scope=placed.scope), state.erased.closed
     with closing(sqlite3.connect("", isolation_level=None)) as db:
         db.execute(
             "CREATE TABLE rows (member BLOB PRIMARY KEY, score INTEGER, groups BLOB) WITHOUT ROWID"

@@ -91,6 +91,7 @@ class PendingWindow:
     sum: None until the window is settled.
     copied: digest -> the copy that was made of it.
     bans: those of the digest that this agent has said.
+    bans_checked: the `basis` of the last KeepOut that was carried out.
     state: how far this agent was with it when it was last looked at.
     waits: the agents that it waits for.
     differ_since: when all had said their digests, and those differed; by a steady clock.
@@ -104,6 +105,7 @@ class PendingWindow:
     sum: DigestSum | None = None
     copied: dict[bytes, Copied] = field(default_factory=dict)
     bans: Bans | None = None
+    bans_checked: tuple[bytes, int] | None = None
     state: str = "closed"
     waits: tuple[str, ...] = ()
     differ_since: float | None = None
@@ -174,6 +176,17 @@ class SumStandings(NamedTuple):
     window: BoardWindow
 
 
+class KeepOut(NamedTuple):
+    """Before a revision, disqualify the members whom only the expiry of a ban would let in.
+
+    basis: the hash of the current list, and the `hidden_sum` of the revision.
+    """
+
+    window: BoardWindow
+    final: Final
+    basis: tuple[bytes, int]
+
+
 class CopyStandings(NamedTuple):
     """Copy the standings that have this digest."""
 
@@ -204,7 +217,9 @@ class Say(NamedTuple):
     certificate: Certificate | None = None
 
 
-Action: TypeAlias = Wait | Finish | MakeKey | SumStandings | CopyStandings | FetchRows | Say
+Action: TypeAlias = (
+    Wait | Finish | MakeKey | SumStandings | KeepOut | CopyStandings | FetchRows | Say
+)
 
 
 def next_action(
@@ -236,6 +251,10 @@ def next_action(
             return SumStandings(placed)
         elif (total := _total(placed, final, pending)) is not None:
             digest, state = _digest_to_say(placed, final, state, key, pending, total)
+            if (current := final.in_force) is not None:
+                basis = current.hash, state.bans.hidden_sum(placed.scope)
+                if basis != pending.bans_checked:
+                    return KeepOut(placed, final, basis)
     is_voting = _is_voting(space, final, state)
     if is_voting and not (promises and state.caught_up):
         return Wait()
@@ -466,7 +485,7 @@ def digest_now(
     others: Sequence[Part] = (),
 ) -> bytes:
     """The digest of a window's standings, of which `total` is the sum of all members' digests."""
-    hidden = state.bans.hidden_sum(placed.board.name)
+    hidden = state.bans.hidden_sum(placed.scope)
     required = final.required(all_agents(state.ring, others))
     rewards = rewards_in(placed.definition)
     return content_digest(

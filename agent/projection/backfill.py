@@ -252,8 +252,8 @@ class Backfill:
         cursor, keys = await self._writer.keys(cursor, names_of.counters)
         names = [key.removeprefix(names_of.counter_prefix) for key in keys]
         # Banned counters are in no set, but their values are served.
-        policy, board = self.windows.policy, filling.id[0]
-        hidden = [n for n in names if policy.hides(n, board) and not policy.erased.closed(n)]
+        policy, scope = self.windows.policy, filling.placed.scope
+        hidden = [n for n in names if policy.hides(n, scope) and not policy.erased.closed(n)]
         counted = frozenset[bytes]()
         if hidden:
             counted = await self._parts.read(_counted, filling=filling, names=hidden)

@@ -71,7 +71,7 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
         return Members([], [], None)
 
     def hidden(member: bytes) -> bool:
-        return hides(member, placed.board.name)
+        return hides(member, placed.scope)
 
     stored = snapshot.slots_of(placed.space, SKETCH_MEMBER)
     slots = [cell for cell in stored if is_value(cell[1])]

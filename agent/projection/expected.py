@@ -30,6 +30,7 @@ from agent.projection.groups import add_changed_groups, add_stored_groups, names
 from agent.projection.policy import FOLLOWED, policy_of
 from agent.projection.projected import Projected
 from agent.replica.exchange import VersionVector
+from agent.store.reads import Snapshot
 from agent.store.recent import Batch
 from agent.store.snapshot import SqliteSnapshot
 
@@ -227,8 +228,8 @@ def read_members(
     members = intact_after(snapshot, space, after, cells_max)
     pairs: list[bytes] = []
     counters: list[bytes] = []
-    name = placed.board.name
-    limit, composite, counting = encoding.score_limit, encoding.composite, name == COUNTERS
+    scope, counting = placed.scope, placed.board.name == COUNTERS
+    limit, composite = encoding.score_limit, encoding.composite
     kinds = rule.kinds - ADJUSTMENT_KINDS if rule.plain_total else frozenset[Kind]()
     clamped, hides = 0, policy_of(snapshot.state).hides
     for member, slots in members:
@@ -241,7 +242,7 @@ def read_members(
             score, reached_ms, _ = standing
         if counting:  # a ban hides a rank, and no counter's value
             counters += (member, b"%d" % score)
-        if hides(member, name):
+        if hides(member, scope):
             continue
         if not -limit <= score <= limit:
             clamped += 1
@@ -263,11 +264,11 @@ def _read_indexed(
         for name, slots in intact_after(snapshot, space, after, cells_max):
             members.append(_projected(space, name, encoding, rule.standing_of(slots)))
             members[-1].groups = {slot: value[2] for slot, value in slots if slot[0] in GROUP_KINDS}
-    hides, board = policy_of(snapshot.state).hides, placed.board.name
+    hides, scope = policy_of(snapshot.state).hides, placed.scope
     indexed = [
         each
         for each in members
-        if (each.composite or any((each.groups or {}).values())) and not hides(each.member, board)
+        if (each.composite or any((each.groups or {}).values())) and not hides(each.member, scope)
     ]
     pairs = [part for each in indexed if each.composite for part in (each.composite, each.member)]
     clamped = sum(abs(each.score) > encoding.score_limit for each in indexed)
@@ -275,7 +276,7 @@ def _read_indexed(
 
 
 def intact_after(
-    snapshot: SqliteSnapshot, space: bytes, after: bytes, cells_max: int
+    snapshot: Snapshot, space: bytes, after: bytes, cells_max: int
 ) -> list[tuple[bytes, list[tuple[bytes, Value]]]]:
     """The next members of a space, as `members_after` gives them, without damaged cells.
 
@@ -302,11 +303,11 @@ def scored(
     standings: Iterable[tuple[bytes, Standing | None]],
 ) -> tuple[list[bytes], int]:
     """(scores and members as ZADD takes them, how many scores were clamped)."""
-    encoding, board, hides = placed.encoding, placed.board.name, policy_of(snapshot.state).hides
+    encoding, scope, hides = placed.encoding, placed.scope, policy_of(snapshot.state).hides
     pairs: list[bytes] = []
     clamped = 0
     for member, standing in standings:
-        if standing is None or hides(member, board):
+        if standing is None or hides(member, scope):
             continue
         clamped += abs(standing.score) > encoding.score_limit
         pairs += (b"%d" % encoding.composite(standing.score, standing.reached_ms), member)
@@ -383,7 +384,7 @@ def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
         count -= len(snapshot.rows_of_member(space, DIVISIONS_MEMBER, 1))
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, placed)
-    away = [name for name in state.bans.hidden(placed.board.name) if not state.erased.closed(name)]
+    away = [name for name in state.bans.hidden(placed.scope) if not state.erased.closed(name)]
     standings = read_standings(snapshot, placed, away)
     return count - sum(standing is not None for standing in standings)
 

@@ -130,7 +130,8 @@ class Follower:
             window = self.windows.find(id_)
             if window is None or window.placed.computed:
                 continue
-            hidden = {name for name in members if self.windows.policy.hides(name, id_[0])}
+            scope = window.placed.scope
+            hidden = {name for name in members if self.windows.policy.hides(name, scope)}
             for member in hidden:
                 self.windows.remove_member(window, member, change)
             shown.append((window.placed, [name for name in members if name not in hidden]))

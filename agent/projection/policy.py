@@ -38,9 +38,9 @@ class Policy:
             self.erased.with_rows(rows),
         )
 
-    def hides(self, member: bytes, board: str) -> bool:
-        """Whether a member must not be ranked on a board: it is banned there, or erased."""
-        return self.erased.closed(member) or self.bans.hides(member, board)
+    def hides(self, member: bytes, scope: str) -> bool:
+        """Whether a member must not be ranked in a window's scope: it is banned, or erased."""
+        return self.erased.closed(member) or self.bans.hides(member, scope)
 
     def placed(self, space: bytes, now_ms: int) -> BoardWindow | None:
         """The window whose set has a space's members at a time; None where there is no set."""

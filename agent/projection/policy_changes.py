@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from agent.boards.bans import ban_in
+from agent.boards.bans import ban_in, board_in
 from agent.boards.catalog import BoardWindow
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
@@ -93,9 +93,9 @@ class PolicyChanges:
         """Remove newly banned members and restore unbanned ones, after members were written."""
         restored: list[tuple[BoardWindow, list[bytes]]] = []
         windows = self._windows
-        for member, board in filter(None, map(ban_in, rows)):
-            for window in windows.of(board):
-                if windows.policy.hides(member, window.id[0]):
+        for member, scope in filter(None, map(ban_in, rows)):
+            for window in windows.of(board_in(scope)):
+                if windows.policy.hides(member, window.placed.scope):
                     windows.remove_member(window, member, change)
                 elif not window.placed.computed:
                     restored.append((window.placed, [member]))

@@ -454,9 +454,9 @@ class MaterialisedWindows:
             if window is None:
                 continue
             name, keys = window.placed.board.name, self._sets_of(window)
-            pairs: list[bytes] = []
+            scope, pairs = window.placed.scope, list[bytes]()
             for row in self._indexed(window, keys, run, change):
-                if row.composite is None or (hides_any and hides(row.member, name)):
+                if row.composite is None or (hides_any and hides(row.member, scope)):
                     window.shrank = True
                     for key in keys:
                         change.remove(key, row.member)
@@ -481,8 +481,8 @@ class MaterialisedWindows:
         """Write members beside a window's sets; returns those with new scores."""
         if not window.placed.definition.groups and not window.has_details:
             return rows
-        rows, hides, name = [*rows], self.policy.hides, window.placed.board.name
-        hidden = {row.member for row in rows if hides(row.member, name)}
+        rows, hides, scope = [*rows], self.policy.hides, window.placed.scope
+        hidden = {row.member for row in rows if hides(row.member, scope)}
         for key in keys:
             self.index(window, key, rows, change, hidden)
         return [row for row in rows if not row.keeps_score]

@@ -38,7 +38,8 @@ class EntryAnswer(msgspec.Struct):
     the event time. `superseded` lists windows in which another entry wins: a newer one (`latest`)
     or one at least as good (`best`). `duplicate` means that the idempotency key was already
     counted, at `counted_at`. `rounded` abbreviates counts for display (12K). `rank` is included if
-    it was requested and available in time.
+    it was requested and available in time. `board_closed` means that the entry has `skip_closed`
+    and was skipped, because no window of its board accepts it.
     """
 
     member: str
@@ -49,6 +50,7 @@ class EntryAnswer(msgspec.Struct):
     counted_at: str | UnsetType = UNSET
     rounded: dict[str, str] | UnsetType = UNSET
     rank: int | UnsetType = UNSET
+    board_closed: bool | UnsetType = UNSET
 
 
 class Counted(NamedTuple):
@@ -149,17 +151,23 @@ async def _count(
         raise
     written = receipt.answer
     assert isinstance(written, Written)
-    if written.refused:
-        indexes = {error.index for error in written.refused}
+    notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(groups)
+    skipped = [
+        group.indexes[place]
+        for group, about in zip(groups, notes, strict=True)
+        for place, note in about.items()
+        if note.skipped
+    ]
+    if written.refused or skipped:
+        indexes = {*skipped, *(error.index for error in written.refused)}
         region.rates.give_back(catalog, groups, indexes)
         errors += written.refused
     if errors:
         counts.refused += len(errors)
         counts.rate_limited += sum(error.code == "rate_limited" for error in errors)
-    counts.accepted += size - len(errors)
-    if replicated and len(errors) < size:
+    counts.accepted += (accepted := size - len(errors) - len(skipped))
+    if replicated and accepted:
         await _wait_replicated(region, receipt, errors)
-    notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(groups)
     answers: Sequence[EntryAnswer | None]
     if len(groups) == 1 and not errors:  # the hot path
         answers = _answers(receipt, groups[0], written.scores[0], notes[0])
@@ -320,6 +328,8 @@ def _answers(
             answer.late = list(note.late)
         if note.superseded:
             answer.superseded = list(note.superseded)
+        if note.skipped:
+            answer.board_closed = True
         if note.counted_ms is not None:
             answer.duplicate, answer.counted_at = True, rfc3339(note.counted_ms)
     board = receipt.state.catalog.find(group.board)

@@ -401,15 +401,15 @@ def _expected(
     snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes]
 ) -> dict[bytes, RankEntry]:
     """The entries that Redis should have of members."""
-    board, hides = placed.board.name, policy_of(snapshot.state).hides
+    board, scope, hides = placed.board.name, placed.scope, policy_of(snapshot.state).hides
     entries = dict.fromkeys(members, MISSING)
     for row in read_projected(snapshot, [(placed, members)]):
         if row.composite is not None:
-            composite = None if hides(row.member, board) else int(row.composite)
+            composite = None if hides(row.member, scope) else int(row.composite)
             entries[row.member] = RankEntry(
                 composite, str(row.score) if board == COUNTERS else None
             )
-        if (groups := expected_groups(placed, row)) and not hides(row.member, board):
+        if (groups := expected_groups(placed, row)) and not hides(row.member, scope):
             entries[row.member] = entries[row.member]._replace(groups=groups)
     return entries
 

@@ -6,7 +6,7 @@ from abc import abstractmethod
 from dataclasses import dataclass, replace
 
 from agent.boards import definition_changes
-from agent.boards.definition import Definition
+from agent.boards.definition import Definition, from_body
 from agent.boards.definition_changes import Writes
 from agent.boards.possible import is_possible
 from agent.boards.windows.record_buckets import keys_series
@@ -96,9 +96,12 @@ class Define(BoardChange):
         """The new definition; none where it is in force."""
         state = batch.state
         _require_features(state, self.definition)
-        return definition_changes.define(
+        cells = definition_changes.define(
             state.catalog, state.agent, self.board, self.definition, hlc
         )
+        if cells and from_body(cells[0][1][2]).first_ends:
+            state.ring.require(features.SEASON_ENDS)
+        return cells
 
 
 @dataclass(frozen=True, slots=True)

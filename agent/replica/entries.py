@@ -7,10 +7,13 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from agent.boards.catalog import Board
 from agent.boards.rules.base import (
     Effect,
     Group,
+    Note,
     ReadSet,
+    Writer,
     errors_of,
     refusal,
 )
@@ -65,7 +68,7 @@ class Write(Operation):
         writer = batch.writer()
         for group in self.groups:
             board = batch.state.catalog.board(group.board)
-            effect = count_entries(board, group, batch, writer, hlc)
+            effect = _count_or_skip(board, group, batch, writer, hlc)
             if effect.refused and not self.partial:
                 raise refusal(effect.refused)
             hlc = effect.hlc
@@ -181,7 +184,7 @@ class CoalescedWrites(Write):
             board = batch.state.catalog.board(group.board)
         except Refused as error:
             return [copy_of(error) for _ in group.entries]
-        effect = count_entries(board, group, batch, batch.writer(), batch.state.hlc)
+        effect = _count_or_skip(board, group, batch, batch.writer(), batch.state.hlc)
         take_effect(batch, effect)
         notes = effect.notes
         answers: list[Answer] = [
@@ -191,6 +194,22 @@ class CoalescedWrites(Write):
         for index, refused in effect.refused:
             answers[index] = refusal([(0, refused)])
         return answers
+
+
+def _count_or_skip(
+    board: Board, group: Group, batch: WriteBatch, writer: Writer, hlc: int
+) -> Effect:
+    """Count entries, and report those with `skip_closed` as skipped instead of rejected."""
+    effect = count_entries(board, group, batch, writer, hlc)
+    if effect.refused:
+        places = {index: place for place, index in enumerate(group.indexes)}
+        refused, effect.refused = effect.refused, []
+        for index, error in refused:
+            if error.code == "window_closed" and group.entries[places[index]].skip_closed:
+                effect.notes[places[index]] = Note(skipped=True)
+            else:
+                effect.refused.append((index, error))
+    return effect
 
 
 def take_effect(batch: WriteBatch, effect: Effect) -> None:

@@ -27,6 +27,8 @@ SCHEDULES = "schedules"  # seasons with `every`
 ONE_LIST = "one_list"  # shard 0 certifies one list for all shards, and decides when windows expire
 KEY_HISTORY = "key_history"  # the cells of recent keys, and of archived duplicates
 PUBLIC = "public"  # the board option
+DISQUALIFY = "disqualify"  # bans whose scope is one window
+SEASON_ENDS = "ends"  # a changed `end` of a repeating season
 
 FEATURES = frozenset(
     {
@@ -50,5 +52,7 @@ FEATURES = frozenset(
         ONE_LIST,
         KEY_HISTORY,
         PUBLIC,
+        DISQUALIFY,
+        SEASON_ENDS,
     }
 )

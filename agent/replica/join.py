@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from agent.boards.bans import BY_ITSELF, ban_in, ban_of
+from agent.boards.bans import ban_in, ban_of
 from agent.boards.finals import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
@@ -317,7 +317,7 @@ class Join:
         if ban is None or ban_in(lift) is None or ban.major + 1 != lift.major:
             return False
         ended = ban_of("", lift.value)
-        if ended.on or ended.by != BY_ITSELF or ban.minor <= ended.at_ms:
+        if not ended.is_expiry or ban.minor <= ended.at_ms:
             return False
         self.batch.write(lift.key, (lift.major + 1, ban.minor, ban.body))
         return True

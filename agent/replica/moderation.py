@@ -12,7 +12,7 @@ from agent.crdt.cell import Key, Value
 from agent.entry import ERASED_ACTOR
 from agent.errors import Malformed, MemberErased, TooLarge
 from agent.limits import BANS_MAX, ERASURES_MAX
-from agent.replica.features import LARGE_MODERATION
+from agent.replica.features import DISQUALIFY, LARGE_MODERATION
 from agent.replica.join import Join
 from agent.replica.operation import Operation
 from agent.replica.write_batch import WriteBatch
@@ -50,10 +50,10 @@ class Retract(Operation):
 
 @dataclass(frozen=True, slots=True)
 class SetBan(Operation):
-    """Ban a member on a board ("": on all), or change its ban. `until_ms`: None for ever."""
+    """Ban a member in a scope, or change its ban. `until_ms`: None for a permanent one."""
 
     member: bytes
-    board: str
+    scope: str
     until_ms: int | None
     reason: str
     by: str
@@ -63,7 +63,9 @@ class SetBan(Operation):
     def apply(self, batch: WriteBatch) -> bool:
         """Write the ban unless it stands already."""
         _check_not_erased(batch, self.member)
-        current = batch.value(bans.ban_key(self.member, self.board))
+        if self.scope != bans.board_in(self.scope):
+            batch.state.ring.require(DISQUALIFY)
+        current = batch.value(bans.ban_key(self.member, self.scope))
         if batch.state.bans.standing >= BANS_MAX and not flag.is_on(current):
             raise TooLarge(f"bans: the limit of {BANS_MAX} active bans is reached")
         if len(batch.state.bans) >= UNGATED_MAX and not flag.is_on(current):
@@ -73,7 +75,7 @@ class SetBan(Operation):
             old_ban, new_ban = bans.ban_of("", current), bans.ban_of("", new)
             if (old_ban.until_ms, old_ban.reason) == (new_ban.until_ms, new_ban.reason):
                 return False
-        _write_ban(batch, self.member, self.board, new, batch.state.agent)
+        _write_ban(batch, self.member, self.scope, new, batch.state.agent)
         return True
 
 
@@ -82,7 +84,7 @@ class LiftBan(Operation):
     """Lift a ban."""
 
     member: bytes
-    board: str
+    scope: str
     reason: str
     by: str
 
@@ -91,18 +93,18 @@ class LiftBan(Operation):
     def apply(self, batch: WriteBatch) -> bool:
         """Write the lift where the member is banned."""
         _check_not_erased(batch, self.member)
-        current = batch.value(bans.ban_key(self.member, self.board))
+        current = batch.value(bans.ban_key(self.member, self.scope))
         if current is None or not flag.is_on(current):
             return False
         new = bans.lifted(current, self.reason, self.by, batch.now_ms)
         assert new is not None
-        _write_ban(batch, self.member, self.board, new, batch.state.agent)
+        _write_ban(batch, self.member, self.scope, new, batch.state.agent)
         return True
 
 
 @dataclass(frozen=True, slots=True)
 class LiftExpiredBans(Operation):
-    """Lift bans that have ended by themselves, as (member, board)."""
+    """Lift bans that have ended by themselves, as (member, scope)."""
 
     bans: tuple[tuple[bytes, str], ...]
 
@@ -118,14 +120,50 @@ class LiftExpiredBans(Operation):
     def apply(self, batch: WriteBatch) -> bool:
         """Write the lifts where the end has passed: all agents write the same cells."""
         changed = False
-        for member, board in self.bans:
-            current = batch.value(bans.ban_key(member, board))
+        for member, scope in self.bans:
+            current = batch.value(bans.ban_key(member, scope))
             if batch.erased(member) or current is None or not flag.is_on(current):
                 continue  # the cells of an erased member's bans are about to be deleted
             if 0 < current[1] <= batch.now_ms:
                 new = bans.lifted(current, "", bans.BY_ITSELF, current[1])
                 assert new is not None
-                _write_ban(batch, member, board, new, "")
+                _write_ban(batch, member, scope, new, "")
+                changed = True
+        return changed
+
+
+@dataclass(frozen=True, slots=True)
+class ContinueBans(Operation):
+    """Disqualify members from a window, each with the reason and the time of its expired ban.
+
+    until_ms: when the window expires, after which they need no place among the active bans.
+    """
+
+    scope: str
+    expired: tuple[tuple[bytes, bans.Ban], ...]
+    until_ms: int | None
+
+    @property
+    def cost(self) -> int:
+        """The number of members."""
+        return len(self.expired) + 1
+
+    def reads(self, batch: WriteBatch) -> ReadSet:
+        """The cells of the disqualifications."""
+        return ReadSet({bans.ban_key(member, self.scope) for member, _ in self.expired})
+
+    def apply(self, batch: WriteBatch) -> bool:
+        """Write the disqualifications, except where an operator has decided."""
+        batch.state.ring.require(DISQUALIFY)
+        until_ms = self.until_ms if (self.until_ms or 0) > batch.now_ms else None
+        changed = False
+        for member, ban in self.expired:
+            current = batch.value(bans.ban_key(member, self.scope))
+            if not batch.erased(member) and bans.is_undecided(current):
+                assert ban.until_ms is not None
+                # Dated to the expiry, so that a cutoff includes both or neither.
+                new = bans.banned(current, until_ms, ban.reason, bans.BY_ITSELF, ban.until_ms)
+                _write_ban(batch, member, self.scope, new, "")
                 changed = True
         return changed
 
@@ -184,6 +222,6 @@ def _check_not_erased(batch: WriteBatch, name: bytes) -> None:
         raise MemberErased
 
 
-def _write_ban(batch: WriteBatch, member: bytes, board: str, value: Value, author: str) -> None:
-    batch.write(bans.ban_key(member, board), value)
-    batch.replace(bans.history_key(member, board, value[0], author), value)
+def _write_ban(batch: WriteBatch, member: bytes, scope: str, value: Value, author: str) -> None:
+    batch.write(bans.ban_key(member, scope), value)
+    batch.replace(bans.history_key(member, scope, value[0], author), value)

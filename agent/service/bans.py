@@ -10,9 +10,9 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.bans import EVERYWHERE, Ban, ban_key, ban_of, bans_in, history_of
+from agent.boards.bans import EVERYWHERE, Ban, ban_key, ban_of, bans_in, board_in, history_of
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE
+from agent.crdt.space import BANS_SPACE, BOARD_NAME
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange, TooLarge
 from agent.limits import HISTORY_BANS_MAX, PAGE_DEFAULT, TIME_MS_MAX
@@ -185,7 +185,9 @@ async def show_ban_everywhere(context: Context, request: ShowGlobalBan) -> BanAn
 async def _check_board(services: Services, board: str, member: str) -> None:
     """Reject an unknown board, unless the member has a ban there."""
     catalog, key = services.queue.state.catalog, ban_key(name_bytes(member), board)
-    if "\0" in board or not await services.readers.read(lambda at: at.values_of([key])):
+    if not BOARD_NAME.fullmatch(board) or not await services.readers.read(
+        lambda at: at.values_of([key])
+    ):
         catalog.board(board)
 
 
@@ -269,10 +271,10 @@ async def list_bans(context: Context, request: ListBans) -> BansAnswer:
     state = context.services.queue.state
 
     def shown(member: bytes, ban: Ban) -> bool:
-        if state.erased.closed(member):
+        if state.erased.closed(member) or ban.scope != board_in(ban.scope):
             return False
-        return ban.board == EVERYWHERE or (
-            context.caller.allows(ban.board) if board is None else ban.board == board
+        return ban.scope == EVERYWHERE or (
+            context.caller.allows(ban.scope) if board is None else ban.scope == board
         )
 
     if request.member is not None:
@@ -295,7 +297,7 @@ async def list_bans(context: Context, request: ListBans) -> BansAnswer:
 
 
 def _listed(member: bytes, ban: Ban) -> ListedBan:
-    return ListedBan(member.decode(errors="replace"), ban.board or None, **_set_as(ban))
+    return ListedBan(member.decode(errors="replace"), ban.scope or None, **_set_as(ban))
 
 
 def _until_ms(until: int | float | str | None, now_ms: int) -> int | None:

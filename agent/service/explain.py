@@ -85,6 +85,14 @@ class BanPart(msgspec.Struct):
     since: str
 
 
+class DisqualificationPart(msgspec.Struct):
+    """A disqualification from this window. `by` is `until` if it continues an expired ban."""
+
+    reason: str
+    by: str
+    since: str
+
+
 class WindowPart(msgspec.Struct):
     """The member's score in another window of the board, or null if it has none."""
 
@@ -146,6 +154,7 @@ class ExplainAnswer(WindowAnswer):
     keys: list[KeyPart]
     more: dict[str, int]
     bans: list[BanPart]
+    disqualification: DisqualificationPart | None
     windows: list[WindowPart]
     open_at: list[str]
     tie: TiePart | None
@@ -172,7 +181,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     state, board = services.queue.state, placed.board
     read, view, problem = await _read_both(services, cells)
     standing, entry = read.standing, None if view is None else view.member
-    hidden = state.bans.hides(name, board.name)
+    hidden = state.bans.hides(name, placed.scope)
     bans = await services.readers.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
     counted = standing or (entry if placed.computed else None)
     more = {
@@ -190,7 +199,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         rule=placed.definition.rule,
         member=request.member,
         ranked=entry is not None,
-        why=None if entry is not None else _why(state, placed, read, view, hidden=hidden),
+        why=None if entry is not None else _why(state, placed, name, read, view),
         score=None if counted is None else scores.show(counted.score),
         reached_at=None if standing is None else time_text(standing.reached_ms),
         parts=[_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
@@ -198,6 +207,14 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
         bans=_bans(bans, board.name),
+        disqualification=next(
+            (
+                DisqualificationPart(ban.reason, ban.by, rfc3339(ban.at_ms))
+                for ban in bans
+                if ban.scope == placed.scope
+            ),
+            None,
+        ),
         windows=[WindowPart(id_, scores.show_optional(score)) for id_, score in read.windows],
         open_at=_open_at(state, placed),
         tie=None if standing is None else _tie(placed, standing),
@@ -280,10 +297,11 @@ def _score(snapshot: SqliteSnapshot, placed: BoardWindow, name: bytes) -> int | 
 
 
 def _why(
-    state: State, placed: BoardWindow, read: _Read, view: View | None, *, hidden: bool
+    state: State, placed: BoardWindow, name: bytes, read: _Read, view: View | None
 ) -> str | None:
-    if hidden:
-        return "the member is banned"
+    if state.bans.hides(name, placed.scope):
+        is_banned = state.bans.hides(name, placed.board.name)
+        return f"the member is {'banned' if is_banned else 'disqualified from this window'}"
     if state.marks.collects(placed.space):
         return "the window has expired"
     if read.standing is None and not read.parts:
@@ -340,14 +358,14 @@ def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
 def _bans(bans: list[Ban], board: str) -> list[BanPart]:
     return [
         BanPart(
-            ban.board or None,
+            ban.scope or None,
             time_text(ban.until_ms),
             ban.reason,
             ban.by,
             rfc3339(ban.at_ms),
         )
         for ban in bans
-        if ban.board in ("", board)
+        if ban.scope in ("", board)
     ]
 
 

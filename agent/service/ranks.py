@@ -338,6 +338,8 @@ def _not_ranked(
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
     if services.state.bans.hides(member.encode(), board):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
+    elif services.state.bans.hides(member.encode(), placed.scope):
+        error.hint = "the member is disqualified from this window"
     elif placed.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"
     elif others and not placed.counted.series.endless:

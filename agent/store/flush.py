@@ -22,6 +22,7 @@ from pathlib import Path
 
 from msgspec.structs import astuple
 
+from agent.boards.bans import board_in
 from agent.crdt.space import board_prefix
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
@@ -148,10 +149,10 @@ def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) ->
     """Mark the copies of those finals whose live standings show members again.
 
     Args:
-        lifted: (member, board), of all boards where that is empty.
+        lifted: (member, scope). Every window of the scope's board is marked.
     """
-    for member, board in lifted:
-        prefix = board_prefix(board)
+    for member, scope in lifted:
+        prefix = board_prefix(board_in(scope))
         db.execute(
             "UPDATE finals SET late = 1 WHERE space >= ? AND space < ? AND EXISTS (SELECT 1"
             " FROM cells AS c JOIN spaces AS s ON s.id = c.space"

@@ -42,6 +42,7 @@ class Written:
     duplicate: the idempotency key was already counted, at `counted_at`.
     late: windows that contain the entry's time but are closed.
     superseded: windows in which another entry wins.
+    board_closed: the entry has `skip_closed` and was skipped, because no window was open.
     """
 
     member: str
@@ -55,6 +56,7 @@ class Written:
     superseded: Sequence[str] = ()
     rounded: Mapping[str, str] | None = None
     entries: Sequence[Written] = ()
+    board_closed: bool = False
 
     def __iter__(self) -> Iterator[Written]:
         return iter(self.entries or [self])

@@ -11,6 +11,8 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from tallyring.client import AsyncClient
+from tallyring.consumer import Store, StoreCall
+from tallyring.finals import FinalResult
 from tallyring.tally import Tally
 
 P = ParamSpec("P")
@@ -181,6 +183,7 @@ class Client(Blocking[AsyncClient]):
     final_top = waits(AsyncClient.final_top)
     finals = waits(AsyncClient.finals)
     final_pages = iterates(AsyncClient.final_pages)
+    revise = waits(AsyncClient.revise)
     late_changes = waits(AsyncClient.late_changes)
     counter = waits(AsyncClient.counter)
     likes = iterates(AsyncClient.likes)
@@ -192,6 +195,8 @@ class Client(Blocking[AsyncClient]):
     ban = waits(AsyncClient.ban)
     unban = waits(AsyncClient.unban)
     ban_status = waits(AsyncClient.ban_status)
+    disqualify = waits(AsyncClient.disqualify)
+    reinstate = waits(AsyncClient.reinstate)
     erase = waits(AsyncClient.erase)
     erasure = waits(AsyncClient.erasure)
 
@@ -202,6 +207,18 @@ class Client(Blocking[AsyncClient]):
     windows = iterates(AsyncClient.windows)
     request = waits(AsyncClient.request)
     flush = waits(AsyncClient.flush)
+
+    _result_steps = iterates(AsyncClient._result_steps)
+
+    def final_results(
+        self, store: Store, *, board: str | None = None, name: str = "tallyring"
+    ) -> Iterator[FinalResult]:
+        """As in AsyncClient. The store is used on the calling thread, as SQLite requires."""
+        for step in self._result_steps(board, name):
+            if isinstance(step, StoreCall):
+                step.result = step.run(store)
+            else:
+                yield step
 
     @property
     def tally(self) -> Tally:

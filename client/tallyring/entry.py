@@ -66,6 +66,8 @@ class Entry:
         at: the event time, as a datetime or Unix milliseconds. Defaults to now.
         key: the idempotency key, random by default. If your service can receive an event twice,
             pass its ID here and its time as `at`: deduplication needs both.
+        skip_closed: if no window of the board is open, such as between two events, skip the entry
+            instead of rejecting the whole write. Its result then has `board_closed`.
     """
 
     board: str = field(kw_only=False)
@@ -78,6 +80,7 @@ class Entry:
     groups: Mapping[str, str | None] | None = None
     at: datetime | int = field(default_factory=_now_ms)
     key: str = field(default_factory=_new_key)
+    skip_closed: bool | None = None
 
     def __post_init__(self) -> None:
         """Store the time and the score in the form in which they are sent."""

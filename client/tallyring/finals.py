@@ -26,7 +26,7 @@ class FinalEntry:
     """A certified row.
 
     member: None if it was erased.
-    banned: it is banned now; the row does not change.
+    banned: it is banned or disqualified now; the row does not change.
     rank_uncertain: an older version's erasure in its tie may have worsened its rank and band.
     groups: its place in each of its groups, by grouping.
     """
@@ -149,6 +149,74 @@ class LateChanges:
     banned_entries: Sequence[RankedEntry]
     offset: int
     shown_max: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevisedResult:
+    """A member's result in the current version, or in a revision."""
+
+    rank: int
+    score: Value
+    band: str | None
+    groups: Mapping[str, GroupPlace]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevisedMember:
+    """A member that "enters" or "leaves", or whose score, band, group or move "changes"."""
+
+    member: str
+    change: str
+    before: RevisedResult | None
+    after: RevisedResult | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevisionChanges:
+    """What a revision would change. `enters`, `leaves` and `changes` count members.
+
+    members: those with the best ranks, up to `shown_max`.
+    kept_out: members that stay out because their ban merely expired.
+    """
+
+    enters: int
+    leaves: int
+    changes: int
+    members: Sequence[RevisedMember]
+    kept_out: Sequence[str]
+    shown_max: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Revision:
+    """A version that has started, or its preview. It is in the feed once it is certified.
+
+    waits_for: the agents that must agree on it.
+    changes, refuses: only in a dry run; what would change, or why the request would be rejected.
+    """
+
+    board: str
+    window: str
+    version: int
+    waits_for: Sequence[str]
+    changes: RevisionChanges | None = None
+    refuses: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinalResult:
+    """One member's result in one version, from `final_results`.
+
+    row: None if a revision has removed the member.
+    previous: the row that was last yielded for this member and window, if any.
+    key: unique for the member, window and version; use it as an idempotency key.
+    """
+
+    final: Final
+    member: str
+    row: FinalEntry | None
+    previous: FinalEntry | None
+    key: str
 
 
 def final_page(document: Mapping[str, Any]) -> FinalPage:

@@ -48,6 +48,15 @@ class ActiveBan:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Disqualification:
+    """Why a member is removed from one window. `by` is "until" if its ban has expired."""
+
+    since: datetime
+    reason: str
+    by: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
     """A breakdown of a member's score.
 
@@ -71,6 +80,7 @@ class Explanation:
     more: Mapping[str, int]
     bans: Sequence[ActiveBan]
     open_at: Sequence[str]
+    disqualification: Disqualification | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +149,14 @@ class BanWritten(Written):
     changed: bool
     hidden: bool
     scored: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disqualified(BanWritten):
+    """The result of `disqualify` or `reinstate`. If `certified`, the window needs a revision."""
+
+    window: str
+    certified: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -84,6 +84,9 @@ def _lines(answer: dict[str, Any]) -> list[str]:
         where = ban["board"] or "all boards"
         until = f" until {ban['until']}" if ban["until"] else ""
         lines.append(f"banned on {where}{until} by {safe(ban['by'])}: {safe(ban['reason'])}")
+    if out := answer.get("disqualification"):
+        by = "after a ban expired" if out["by"] == "until" else f"by {safe(out['by'])}"
+        lines.append(f"disqualified at {out['since']} {by}: {safe(out['reason'])}")
     others = [
         f"{window['window']} {to_text(window['score'])}"
         for window in answer["windows"]

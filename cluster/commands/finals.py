@@ -1,4 +1,4 @@
-"""`tallyring final` shows, exports and verifies finals; `certify` starts a new version."""
+"""`tallyring final` shows, exports and verifies final standings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import click
 
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.certify_all import certify_all
 from cluster.commands.display_names import display_name, profiles_option
 from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
@@ -403,88 +402,3 @@ def _late(answer: dict[str, Any]) -> Table | str:
 
 def _score(score: Any) -> str:
     return "absent" if score is None else to_text(score)
-
-
-@click.command(epilog="Example: tallyring certify trophies day:2026-11-30 --without us --dry-run")
-@click.argument("board", required=False)
-@click.argument("window", required=False)
-@click.option(
-    "--all", "every", is_flag=True, help="Override every pending window, of BOARD or of all boards."
-)
-@click.option("--without", multiple=True, help="Region or agent to exclude; can be repeated.")
-@click.option("--reason", default="", help="Reason to record (up to 500 characters).")
-@click.option("--revise", is_flag=True, help="Certify a new version that includes late changes.")
-@click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
-@api_options
-def certify(
-    api: Api,
-    board: str | None,
-    window: str | None,
-    every: bool,
-    without: tuple[str, ...],
-    reason: str,
-    revise: bool,
-    dry_run: bool,
-) -> None:
-    """Certify a closed WINDOW of BOARD without unreachable agents.
-
-    Windows are certified automatically when all agents agree. This command starts a version that
-    requires only the remaining agents. With --dry-run, exits with 1 if the request would be
-    rejected. With --all, reports each window and exits with 1 if any of them failed.
-    """
-    if every:
-        if window is not None or revise:
-            raise click.UsageError("--all cannot be combined with WINDOW or --revise")
-        if not without:
-            raise click.UsageError("--all requires --without")
-        certify_all(api, board, without, reason, dry_run=dry_run)
-        return
-    if board is None or window is None:
-        raise click.UsageError("specify BOARD and WINDOW, or --all")
-    path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
-    body = {"without": list(without), "reason": reason, "revise": revise}
-    answer = api.send("POST", path, body, {"dry_run": "true"} if dry_run else {})
-    if api.as_json:
-        api.show(answer, str)
-    else:
-        refused = answer.get("refuses") is not None
-        for sentence in answer["says"][:1] if refused else answer["says"]:  # how far it is
-            say(safe(sentence))
-        show_table(_agents(answer))
-        say(_end(answer))
-    if answer.get("refuses") is not None:
-        raise SystemExit(1)
-
-
-def _agents(answer: dict[str, Any]) -> Table:
-    made = Table("agent", "region", "state", "agrees", "contact", "data as of", "")
-    for agent in answer["agents"]:
-        agrees = "" if agent["agrees"] is None else ("yes" if agent["agrees"] else "no")
-        contact = "this agent" if agent["contact"] is None else str(agent["contact"])
-        if agent["last_exchange"] is not None and agent["contact"] != "ok":
-            contact += f", {agent['last_exchange']}"
-        role = "pending" if agent["waited_for"] else ""
-        if agent["without"]:
-            role = "excluded"
-        made.add_row(
-            safe(agent["agent"]),
-            safe(agent["region"]),
-            agent["state"],
-            agrees,
-            contact,
-            agent["as_of"] or "unknown",
-            role,
-        )
-    return made
-
-
-def _end(answer: dict[str, Any]) -> str:
-    if answer.get("refuses") is not None:
-        return f"The request would be rejected: {safe(answer['refuses'])}. Nothing was changed."
-    if answer["dry_run"]:
-        return "Nothing was changed."
-    where = f"{answer['board']} {answer['window']}"
-    return (
-        f"version {answer['version']} has started:"
-        f" 'tallyring final {where}' shows it once it is certified"
-    )

@@ -23,6 +23,12 @@ from cluster.commands.terminal import CommandError, Table, lag_text, plural, saf
 
 # So that "-2" is a number and not an option.
 NUMBERS = {"ignore_unknown_options": True}
+skip_closed_option = click.option(
+    "--skip-closed",
+    is_flag=True,
+    default=None,
+    help="Skip the entry instead of failing if no window of the board is open.",
+)
 
 
 @click.command(
@@ -36,15 +42,14 @@ NUMBERS = {"ignore_unknown_options": True}
 @click.option("--at", help="Event time (RFC 3339). Default: now.")
 @click.option("--key", help="Idempotency key, so that retries count once. Requires --at.")
 @entry_groups_option
+@skip_closed_option
 @api_options
-def add(
-    api: Api, board: str, member: str, amount: Any, at: str | None, key: str | None, groups: object
-) -> None:
+def add(api: Api, board: str, amount: Any, **fields: Any) -> None:
     """Add AMOUNT, which may be negative, to MEMBER on a 'sum', 'mean' or 'trend' BOARD.
 
     On a board with columns, AMOUNT names them: points=3,goals=2.
     """
-    _write(api, board, {"member": member, "add": amount, "at": at, "key": key, "groups": groups})
+    _write(api, board, {**fields, "add": amount})
 
 
 @click.command(
@@ -59,27 +64,14 @@ def add(
 @click.option("--data", help="JSON to store with the score (up to 1 KiB).")
 @click.option("--key", help="Result key, for boards that store results. Requires --at.")
 @entry_groups_option
+@skip_closed_option
 @api_options
-def score(
-    api: Api,
-    board: str,
-    member: str,
-    value: Any,
-    at: str | None,
-    data: str | None,
-    key: str | None,
-    groups: object,
-) -> None:
+def score(api: Api, board: str, value: Any, data: str | None, **fields: Any) -> None:
     """Submit VALUE for MEMBER on a BOARD with rule 'best' or 'latest'.
 
     On a board with columns, VALUE names all of them: level=7,time=61.25.
     """
-    parsed = parse_data(data)
-    _write(
-        api,
-        board,
-        {"member": member, "score": value, "at": at, "data": parsed, "key": key, "groups": groups},
-    )
+    _write(api, board, {**fields, "score": value, "data": parse_data(data)})
 
 
 def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
@@ -96,6 +88,8 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     late = f"; late for {', '.join(one['late'])}" if one.get("late") else ""
     if one.get("superseded"):
         late += f"; a better or newer entry counts for {', '.join(one['superseded'])}"
+    if one.get("board_closed"):
+        shown, rank = "skipped, because no window is open", ""
     before = f"; duplicate, first counted at {one['counted_at']}" if one.get("duplicate") else ""
     api.show(answer, lambda: f"{safe(one['member'])}: {shown or 'no score'}{rank}{late}{before}")
 

@@ -81,6 +81,7 @@ class Batch:
             assert isinstance(group.indexes, list)
             group.entries.append(self._entry(figure))
             group.entries[-1].groups = dict(figure.groups) or None
+            group.entries[-1].skip_closed = figure.skips_closed or None
             group.indexes.append(index)
         if figures[0].imported:
             return ImportResults(groups[figures[0].board], dry_run=False)

@@ -17,6 +17,7 @@ from agent.boards.final_rows import FinalRow, ListHeader, Ranked
 from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.crdt.slot import Kind
 from agent.finals.deadline import with_deadline
+from agent.finals.expired_bans import expired_bans_in
 from agent.finals.parts import basis_of
 from agent.finals.standings import Ordered, Summed, merged_list, summed
 from agent.finals.steps import (
@@ -24,6 +25,7 @@ from agent.finals.steps import (
     CopyStandings,
     FetchRows,
     Finish,
+    KeepOut,
     MakeKey,
     PendingWindow,
     Say,
@@ -34,11 +36,12 @@ from agent.finals.steps import (
     next_action,
 )
 from agent.replica.final_marks import MakeHashKey, MarkUnchanged, SayFinal
+from agent.replica.moderation import ContinueBans
 from agent.store.final_list import Held, chunk_count, rows_in, unpaced
 from agent.store.finals import final_in
 from cluster.simulator import lists
 from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.final_rows import group_problems
+from cluster.simulator.final_rows import group_problems, rows_on
 
 ROWS_MAX = 10**6
 KEY_BYTES = 16
@@ -142,6 +145,8 @@ class Mover:
                 reads = window.begin_sum(state, placed).read
                 progress.prepared.append(lambda: reads(standings.total, standings.lsn))
                 progress.followed.add(space)
+            case KeepOut() as keep_out:
+                self._keep_out(keep_out, window)
             case CopyStandings() as copy:
                 self._copy(copy, window)
             case FetchRows(certificate):
@@ -153,9 +158,30 @@ class Mover:
         answer = self._agent.run([operation], self._its.now_ms)[0]
         return answer is True
 
+    def _keep_out(self, action: KeepOut, window: PendingWindow) -> None:
+        """Prepare to disqualify the members without a row whose ban has expired."""
+        (placed, final, basis), disk = action, self._agent.disk
+        expired = dict(expired_bans_in(disk.snapshot(), placed, final, unpaced))
+        rows = rows_on(self._agent, placed.space, basis[0])
+        if expired and rows is None and final.in_force is not None:
+            self._fetch(placed.space, final.in_force)
+            if self._its.prepared:
+                return
+        for row in rows or ():
+            expired.pop(row.member or b"", None)
+
+        def write() -> None:
+            operation = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
+            answer = self._agent.run([operation], self._its.now_ms)[0] if expired else False
+            if isinstance(answer, bool):
+                window.bans_checked = basis
+                self._seen["expired ban continued"] += answer
+
+        self._its.prepared.append(write)
+
     def _copy(self, copy: CopyStandings, window: PendingWindow) -> None:
         """Prepare to store the list, if the standings have its digest."""
-        agent, space, board = self._agent, copy.window.space, copy.window.board.name
+        agent, space, scope = self._agent, copy.window.space, copy.window.scope
         agent.disk.keep_lists(space, copy.final.hashes)
         window.copied = {}
         shards = [shard for shard in (agent, *self._others) if shard is not None]
@@ -175,7 +201,7 @@ class Mover:
         def release() -> None:
             for shard, sort in zip(shards, sorts, strict=True):
                 bans = shard.state.bans
-                is_same = bans.hidden_sum(board) == copy.state.bans.hidden_sum(board)
+                is_same = bans.hidden_sum(scope) == copy.state.bans.hidden_sum(scope)
                 if is_same and shard.closed != "failed":
                     shard.run([MarkUnchanged(*held, sort.summed.lsn, bans)], self._its.now_ms)
             window.copied = {copy.digest: Copied(held.hash, sorts[0].summed.lsn)}

@@ -7,7 +7,7 @@ sentence.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import TypeAlias
 
 from agent.boards.definition import Definition
@@ -28,6 +28,7 @@ class Figure:
     actor, present: on boards that count actors; the actor of the rest is nobody.
     imported: it is sent as an imported result, in a request of its own.
     groups: the groupings that it names, each with its value.
+    skips_closed: it has `skip_closed`.
     """
 
     board: str
@@ -42,6 +43,7 @@ class Figure:
     present: bool = True
     imported: bool = False
     groups: tuple[tuple[str, str | None], ...] = ()
+    skips_closed: bool = field(default=False, repr=False)  # its text seeds other choices
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,7 +229,8 @@ class Keep:
 class Moderate:
     """Somebody is dealt with at one agent.
 
-    act: "ban", "lift", "erase" (the name `member`), or "retract" (the result of `key`).
+    act: "ban", "lift", "erase" (the name `member`), "retract" (the result of `key`), or
+        "disqualify" or "reinstate" (in the board's oldest window).
     board: "" is all of them. until_ms: when a ban ends by itself, or None.
     """
 

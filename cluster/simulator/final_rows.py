@@ -105,7 +105,7 @@ def late_problems(
         return []
     definition, rows = placed.board.definition, rows_on(agent, space, hash_)
     assert definition is not None
-    hidden = frozenset(agent.state.bans.hidden(placed.board.name))
+    hidden = frozenset(agent.state.bans.hidden(placed.scope))
     gone = plain.Gone(cells)
     was = {
         row.member: row.score

@@ -14,10 +14,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import partial
 
 import msgpack
 
+from agent.boards.final_rows import FinalRow
 from agent.boards.finals import DIGEST_BYTES, Certificate, certifiable
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.space import MARKS_SPACE
@@ -35,6 +35,7 @@ from cluster.simulator.history import show
 from cluster.simulator.keeping import ENTRY_KINDS
 from cluster.simulator.payouts import Payouts
 from cluster.simulator.place import Place
+from cluster.simulator.prizes import Prizes
 
 NOTHING: Value = (-(2**63), 0, b"")
 Version = tuple[bytes, int]  # of a window's final: (space, number)
@@ -80,6 +81,7 @@ class Finals:
         self._void = False
         self._copy_problems: list[str] = []
         self._votes = Votes(seen)
+        self._prizes = Prizes(seen)
         self.payouts = Payouts(seen)
 
     # --- what agents do --------------------------------------------------------------------
@@ -107,7 +109,12 @@ class Finals:
 
         reached = {p.name for p in self._places if p.agent and not p.gone and not cut.get(p.index)}
         unreachable = set(agent.state.ring.names()) - reached - {agent.name}
-        on_copy = partial(self.payouts.copied, agent)
+
+        def on_copy(space: bytes, hash_: bytes, rows: list[FinalRow]) -> None:
+            self.payouts.copied(agent, space, hash_, rows)
+            if agent.certifying.pending[space].bans is agent.state.bans:
+                self._copy_problems += self._prizes.copied(agent, space, hash_, rows)
+
         mover = Mover(agent, now_ms, source, tell, self._seen, unreachable, on_copy)
         made = False
         for _ in range(moves):

@@ -29,6 +29,7 @@ from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import Contrary, Moderate
+from cluster.simulator.prizes import in_oldest_window
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
 COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
@@ -120,6 +121,10 @@ def moderate(agent: SimulatedAgent, event: Moderate, now_ms: int, seen: Counter[
             operation = SetBan(member, event.board, event.until_ms, "cheats", "ops")
         case "lift":
             operation = LiftBan(member, event.board, "no", "ops")
+        case "disqualify" | "reinstate":
+            if (in_window := in_oldest_window(agent, event)) is None:
+                return []
+            operation = in_window
         case "erase":
             operation = Erase(member, event.at.to_bytes(16))
         case _:

@@ -14,7 +14,7 @@ from functools import reduce
 from itertools import islice
 from operator import xor
 
-from agent.boards.bans import Bans
+from agent.boards.bans import Bans, board_in
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import ASIDE_PREFIX, aside_in, is_possible
@@ -202,8 +202,8 @@ class MemoryStore:
             held = {key[0] for key in self._rows}
             self._totals = {key: total for key, total in self._totals.items() if key[0] in held}
         changed = {*outcome.late}
-        for name, board in outcome.state.bans.lifted(before.bans, outcome.rows):
-            prefix = board_prefix(board)
+        for name, scope in outcome.state.bans.lifted(before.bans, outcome.rows):
+            prefix = board_prefix(board_in(scope))
             changed |= {
                 key[0] for key in self._rows if key[1] == name and key[0].startswith(prefix)
             }

@@ -305,6 +305,9 @@ def frames(definition: Definition, at_ms: int) -> list[Frame]:
             first_ms = int(datetime.fromisoformat(str(spec.start)).timestamp()) * 1000
             span_ms, length = duration_ms(str(spec.duration)), 16
             start_ms = at_ms - (at_ms - first_ms) % duration_ms(spec.every)
+            if spec.end:
+                end_ms = int(datetime.fromisoformat(spec.end).timestamp()) * 1000
+                span_ms = min(span_ms, end_ms - start_ms)
             if at_ms < first_ms or at_ms >= start_ms + span_ms:
                 continue
         else:

@@ -114,7 +114,8 @@ class _Outcome:
     def answered(self, figures: tuple[Figure, ...], answer: Answer | Indefinite) -> None:
         """Take one request's answer into the history, if its entries are counted."""
         reasons: set[str] = set()
-        for figure in figures:
+        counting = [figure for figure in figures if not self._is_skipped(figure)]
+        for figure in counting:
             reasons |= self._reasons(figure)
         match answer:
             case Written(scores, notes):
@@ -135,7 +136,7 @@ class _Outcome:
                 self._stored(figures[0])
             case Indefinite():
                 self._seen["commit lost" if self.lost else "commit uncertain"] += 1
-                for figure in figures if not (reasons or self.lost) else ():
+                for figure in counting if not (reasons or self.lost) else ():
                     self._stored(figure)
             case Refused(code="busy"):
                 self._seen["commit refused"] += 1
@@ -145,6 +146,9 @@ class _Outcome:
                 self._seen["key conflict"] += 1
             case _:
                 self.problems.append(f"{figures} were answered {answer!r}")
+
+    def _is_skipped(self, figure: Figure) -> bool:
+        return figure.skips_closed and self._reasons(figure) == {"window_closed"}
 
     def _reasons(self, figure: Figure) -> set[str]:
         """Why an entry must be refused, whatever else there is."""
@@ -222,6 +226,11 @@ class _Outcome:
     # --- what was counted ------------------------------------------------------------------
 
     def _written(self, figure: Figure, scores: Mapping[str, int], note: Note) -> None:
+        if note.skipped != self._is_skipped(figure):
+            self.problems.append(f"{figure} is skipped: {note.skipped}")
+        if note.skipped:
+            self._seen["entry skipped"] += 1
+            return
         definition = self._batch.definition(figure.board)
         windows = self._windows(figure)
         member = figure.member.encode()

@@ -13,7 +13,14 @@ from random import Random
 from agent.boards.definition import Definition
 from agent.replica.exchange import ChunkLimits
 from cluster.simulator import events as ev
-from cluster.simulator import group_events, profile_events, reward_events, shard_events
+from cluster.simulator import (
+    group_events,
+    prize_events,
+    profile_events,
+    reward_events,
+    season_events,
+    shard_events,
+)
 from cluster.simulator.entries import Entries
 from cluster.simulator.events import HOUR_MS, START_MS, Event
 from cluster.simulator.themes import (
@@ -148,6 +155,10 @@ def script_of(settings: Settings) -> list[Event]:
         events = group_events.with_groups(settings.seed, events)
         if settings.theme in FINAL_THEMES:
             events = reward_events.with_rewards(settings.seed, events, settings.agents)
+    if settings.theme in FINAL_THEMES and prize_events.has_prizes(settings.seed):
+        events = prize_events.with_prizes(settings.seed, events, settings.agents)
+    if settings.theme == "windows" and prize_events.has_prizes(settings.seed):
+        events = season_events.with_endings(settings.seed, events, settings.agents)
     return events
 
 

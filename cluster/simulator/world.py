@@ -19,7 +19,7 @@ from agent.replica.board_changes import Define, Reset, Retire
 from agent.replica.exchange import Boot, Reply, Request
 from agent.replica.operation import Operation
 from cluster.simulator import events as ev
-from cluster.simulator import invariants, keeping
+from cluster.simulator import invariants, keeping, season_events
 from cluster.simulator.actors import Actors
 from cluster.simulator.adjusting import adjust
 from cluster.simulator.agent import Answered, SimulatedAgent
@@ -208,7 +208,10 @@ class World:
             case _:
                 operation = Reset(event.board, event.definition)
         if not agent.closed:
+            before = agent.state.catalog.find(event.board)
             agent.run([operation], now_ms)
+            after = agent.state.catalog.find(event.board)
+            self.problems += season_events.change_problems(before, after, self.seen)
 
     # --- messages --------------------------------------------------------------------------
 

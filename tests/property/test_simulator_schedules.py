@@ -1,5 +1,6 @@
 """The simulator covers repeating seasons and `add` ranges, and its oracle detects faults."""
 
+from agent.boards import definition_changes
 from agent.boards.rules.add_range import AddLimits
 from agent.boards.windows.repeating import RepeatingSeason
 from cluster.simulator import simulate
@@ -29,3 +30,21 @@ def test_entry_counted_in_a_gap_is_detected(monkeypatch):
 def test_ignored_add_range_is_detected(monkeypatch):
     monkeypatch.setattr(AddLimits, "check", lambda *_: None)
     assert any("in spite of ['out_of_range']" in str(report.problems) for report in reports())
+
+
+def ending_reports():
+    return (simulate(seed, theme="windows") for seed in range(900, 920))
+
+
+def test_seasons_end_and_entries_skip_closed_boards():
+    missing = {"end of a season changed", "entry skipped"}
+    for report in ending_reports():
+        assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+        if not (missing := missing - set(report.faults)):
+            break
+    assert not missing
+
+
+def test_end_that_changes_the_shape_is_detected(monkeypatch):
+    monkeypatch.setattr(definition_changes, "first_ends_after", lambda *_: {})
+    assert any("lost its scores" in str(report.problems) for report in ending_reports())

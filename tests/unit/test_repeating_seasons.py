@@ -12,6 +12,7 @@ from tallyring.redis.discovery import BoardIndex
 
 from agent.boards.definition import changeable, from_body, shape_of, to_body
 from agent.boards.due_marks import Holds, due_marks
+from agent.boards.season_ends import first_ends_after
 from agent.boards.windows.spec import name_of_id
 from agent.entry import Entry, time_ms
 from agent.errors import Conflict, Malformed, NotFound
@@ -19,6 +20,7 @@ from agent.limits import TIME_MS_MAX, TIME_MS_MIN
 from agent.projection.schedule import next_look_ms, open_windows
 from agent.projection.window_index import window_index
 from agent.replica.board_changes import Define, Reset
+from agent.replica.features import FEATURES, SEASON_ENDS
 from agent.replica.ring_changes import Announce
 from tests.unit.core_agents import meet, three
 from tests.unit.test_score_formats import defined, refusal
@@ -142,7 +144,6 @@ def test_other_text_is_not_an_id(suffix):
         ({"start": None}, "start"),
         ({"start": "1969-12-31T00:00:00Z"}, "start"),
         ({"start": "2027-10-31T02:30:00+01:00"}, "start"),
-        ({"end": "2027-03-08T00:00:00+01:00"}, "end"),
         ({"end": "2027-03-01T00:00:00+01:00"}, "end"),
         ({"zone": "Berlin"}, "zone"),
         ({"reset_hour": 4}, "reset_hour"),
@@ -164,7 +165,7 @@ def test_schedule_is_normalized_and_stored():
 
 def test_schedule_is_part_of_the_shape_and_needs_a_reset():
     single = {"every": None, "duration": None, "zone": "UTC", "end": "2027-04-06T00:00:00Z"}
-    changes = [{"every": "14d"}, {"duration": "1d"}, {"zone": "UTC"}, {"end": single["end"]}]
+    changes = [{"every": "14d"}, {"duration": "1d"}, {"zone": "UTC"}]
     changes += [{"start": "2027-03-13T00:00:00+01:00"}, single]
     first, *others = definitions = [defined(windows=[CUP | each]) for each in [{}, *changes]]
     assert len({shape_of(each, each.counted()[0][0]) for each in definitions}) == len(definitions)
@@ -173,6 +174,39 @@ def test_schedule_is_part_of_the_shape_and_needs_a_reset():
             with pytest.raises(Conflict, match=rf"windows\[0\]\.{next(iter(change))}:"):
                 changeable(old, new, "b")
     changeable(first, defined(windows=[CUP | {"keep": "1d", "certify_after": "1h"}]), "b")
+
+
+def test_new_season_must_have_a_second_occurrence():
+    once = defined(windows=[CUP | {"end": "2027-03-08T00:00:00+01:00"}])
+    (agent,) = three(defined(), names="a")
+    for change in Define("x", once), Define("b", once), Reset("b", once):
+        assert refusal(agent, change).detail.startswith("windows[0].end: the season would end")
+
+
+def test_changed_end_keeps_the_shape_and_cannot_affect_the_past():
+    endless, late, early = (
+        defined(windows=[CUP | {"end": end}])
+        for end in (None, "2027-04-06T00:00:00Z", "2027-03-07T00:00:00Z")
+    )
+    now_ms = endless.counted()[0][0].shape_parts[1] + HOUR_MS
+    shape, old, first_ends = shape_of(endless, endless.counted()[0][0]), endless, {}
+    for new in late, early, endless:
+        changeable(old, new, "b")
+        body = from_body(to_body(new, {}, {}, first_ends_after(old, first_ends, new, now_ms)))
+        old, first_ends = body.definition, body.first_ends
+        assert (old, shape_of(new, new.counted()[0][0], first_ends)) == (new, shape)
+    assert first_ends == {}
+    for old, new in (endless, early), (early, late):
+        with pytest.raises(Conflict, match=r"windows\[0\]\.end:"):
+            first_ends_after(old, {}, new, now_ms + DAY_MS)
+
+
+def test_changed_end_requires_every_agent_to_support_it():
+    new, old = three(defined(windows=[CUP]), names="ac")
+    old.must(Announce("c", "http://c", features=FEATURES - {SEASON_ENDS}))
+    meet(new, old)
+    ending = defined(windows=[CUP | {"end": "2099-01-01T00:00:00Z"}])
+    assert refusal(new, Define("b", ending)).code == "feature_unsupported"
 
 
 @pytest.mark.parametrize("fields", [{"windows": [CUP]}, {"add": {"max": 5}}])

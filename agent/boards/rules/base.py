@@ -166,11 +166,13 @@ class Note(NamedTuple):
     late: windows that its time falls in and that are closed.
     counted_ms: its key was counted before, at this time (ms since 1970); None: it was not.
     superseded: windows in which another entry of the member stands: a newer or a better one.
+    skipped: no window accepts it, and it has `skip_closed`.
     """
 
     late: tuple[str, ...] = ()
     counted_ms: int | None = None
     superseded: tuple[str, ...] = ()
+    skipped: bool = False
 
 
 class Effect(msgspec.Struct):
@@ -311,7 +313,9 @@ class Counting:
             if routes.closed:
                 names = ", ".join(route.window for route in routes.closed)
                 text = f"{names} closed, and no other window of the board accepts the entry"
-            hint = "a window accepts entries until its grace period ends"
+            hint = (
+                "a window accepts entries until its grace period ends; `skip_closed` skips others"
+            )
             raise OutOfRange("window_closed", text, field="at", hint=hint)
         if routes.closed:
             late = tuple(route.window for route in routes.closed if route.shown)

@@ -60,7 +60,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     grace: how long after its end a window accepts late entries; 10 minutes by default.
     keep: how long it is retained after that; the default depends on the kind of window.
     start, end: the bounds of a season in RFC 3339; the end is exclusive. With `every`, they bound
-        all occurrences together, and `end` is optional.
+        all occurrences together, and `end` is optional and can be changed until it is reached.
     certify: whether it gets certified final standings; not for `all` and sliding windows.
     week_start: the first day of a `week`; Monday by default.
     reset_hour: the local hour at which a day, week, month or year starts; midnight by default.
@@ -185,11 +185,6 @@ def _check_schedule(spec: WindowSpec, field: str) -> None:
         raise Malformed(
             f"{field}.start: its local time occurs twice in {spec.zone}, and this is the second",
             hint="use the first, or a time outside the repeated hour",
-        )
-    if series.after(first) is None:
-        raise Malformed(
-            f"{field}.end: the season would end before its second occurrence",
-            hint="`duration` sets the length of each occurrence; omit `end` to repeat indefinitely",
         )
     count = (series.grace_ms + _keep_ms(spec)) // parse_duration(str(spec.every), "every")
     if count > _OCCURRENCES_MAX:
@@ -321,7 +316,7 @@ def series_of(spec: WindowSpec) -> Series:
         every_ms = parse_duration(spec.every, "every")
         duration_ms = parse_duration(spec.duration or spec.every, "duration")
         origin_ms = start_ms + zone_of(spec.zone).offset_ms(start_ms)
-        fixed = ("every", "duration", "start", "end", "zone")
+        fixed = ("every", "duration", "start", "zone")
         return RepeatingSeason(
             spec.name,
             grace_ms,

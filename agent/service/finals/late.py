@@ -39,7 +39,7 @@ class LateEntry(msgspec.Struct):
 
 
 class BannedEntry(msgspec.Struct):
-    """A member of the final standings who is currently banned."""
+    """A member of the final standings who is currently banned or disqualified."""
 
     rank: int
     member: str
@@ -83,7 +83,7 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
     certificate = await certificate_of(services, requested, None)
     state, board, held = services.queue.state, requested.board.name, requested.held(certificate)
     count, banned = await read_list(
-        services, requested, certificate, partial(_banned, certificate, state.bans, board)
+        services, requested, certificate, partial(_banned, certificate, state.bans, requested.scope)
     )
     own = services.certifier.late.of(held)
     shards = [(own.members, [*own.shown]), *await SHARD_LATE.ask_others(services.shards, held)]
@@ -119,16 +119,16 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
 
 
 def _banned(
-    certificate: Certificate, bans: Bans, board: str, reader: ListReader
+    certificate: Certificate, bans: Bans, scope: str, reader: ListReader
 ) -> tuple[int, list[BannedEntry]]:
     """How many members of a final are banned now, and the first of them."""
     count, banned, numbers, pace = 0, list[BannedEntry](), set[int](), Pace()
-    for looked_up, member in enumerate(bans.hidden(board) if bans.hidden_sum(board) else (), 1):
+    for looked_up, member in enumerate(bans.hidden(scope) if bans.hidden_sum(scope) else (), 1):
         numbers.update(reader.index.candidates(member))
         if looked_up % STEP_ROWS == 0:
             pace()
     for read, row in enumerate(map(reader.row, sorted(numbers)), 1):
-        if row.member is not None and bans.hides(row.member, board):
+        if row.member is not None and bans.hides(row.member, scope):
             count += 1
             if len(banned) < LATE_SHOWN_MAX:
                 name = row.member.decode(errors="replace")

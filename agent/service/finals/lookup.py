@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from agent.boards.bans import window_scope
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.final_blockers import Lack, Stage
 from agent.boards.finals import Certificate, Final, certifiable
@@ -58,6 +59,11 @@ class RequestedFinal:
     placed: BoardWindow | None
     final: Final
     empty: bool
+
+    @property
+    def scope(self) -> str:
+        """Its scope for bans."""
+        return window_scope(self.board.name, self.generation, self.window.partition(SEPARATOR)[0])
 
     def held(self, certificate: Certificate) -> Held:
         """The list of one of its certificates."""

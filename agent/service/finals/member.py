@@ -46,7 +46,7 @@ class FinalMemberAnswer(msgspec.Struct):
     rank, total, band: within `group` if one was requested, and otherwise overall.
     band: null if none applies.
     groups: its certified rank in each of its groups, if the board had groupings.
-    banned: present and true if the member is currently banned. The certified row does not change.
+    banned: present and true if the member is now banned or disqualified; the row does not change.
     rank_uncertain, conflict: as in a page of the standings.
     """
 
@@ -150,7 +150,7 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
     where = f"the final standings of {requested.window} of board {requested.board.name!r}"
     if row is None:
         error = NotRanked(f"member: {request.member[:80]!r} is not in {where}", total)
-        error.hint = "it had no score in the window, was banned at certification, or was erased"
+        error.hint = "it had no score in the window, or was banned, disqualified or erased"
         raise error
     answer = FinalMemberAnswer(
         board=requested.board.name,
@@ -166,7 +166,7 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
         reached_at=time_text(row.reached_ms),
         band=(rewards and rewards.band(row.rank, total)) or None,
         groups=places if rewards is not None and rewards.groups else UNSET,
-        banned=services.queue.state.bans.hides(member, requested.board.name) or UNSET,
+        banned=services.queue.state.bans.hides(member, requested.scope) or UNSET,
         rank_uncertain=(row.part is not None and row.part.is_uncertain) or UNSET,
     )
     if grouping is not None:

@@ -13,6 +13,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
+from agent.boards.final_rows import ListHeader
 from agent.boards.finals import certifiable, override_body, rewards_in
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
@@ -34,6 +35,7 @@ from agent.service.finals.lookup import (
     find_final,
     window_stage,
 )
+from agent.service.finals.revision_changes import RevisionChanges, revision_changes
 from agent.service.services import Services
 
 WITHOUT_MAX = 64
@@ -68,6 +70,8 @@ class OverrideAnswer(msgspec.Struct):
     without: the excluded agents.
     waits_for: the agents that certification is waiting for.
     says: a human-readable description of the effects.
+    changes: only with `dry_run`, if the window is certified; how the new version would differ. Null
+        if the current rows are lost.
     refuses: only with `dry_run`; why the request would be rejected, or null.
     """
 
@@ -80,6 +84,7 @@ class OverrideAnswer(msgspec.Struct):
     waits_for: list[str]
     says: list[str]
     agents: list[FinalAgent]
+    changes: RevisionChanges | UnsetType | None = UNSET
     refuses: str | UnsetType | None = UNSET
 
 
@@ -96,6 +101,7 @@ class CertifyWindow(FinalRequest):
 
     options: OverrideRequest = msgspec.field(default_factory=OverrideRequest)
     dry_run: bool = False
+    comparison: str | None = None
 
 
 @action("admin", writes=True, placement="policy")
@@ -119,7 +125,8 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     )
     override_body(override.without, override.reason, override.by, override.known)  # its size
     answer = _answer(services, requested, others, override, regions, dry_run=dry_run)
-    if await _changes_rewards(services, requested):
+    current = await _current_header(services, requested)
+    if current and requested.placed and current.rewards != rewards_in(requested.placed.definition):
         answer.says.append(
             f"the board's bands or groupings have changed; version {override.version} uses the new"
             " ones"
@@ -133,21 +140,23 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
         return answer
     if dry_run:
         answer.refuses = None
+        if final.in_force is not None:
+            answer.changes = current and await revision_changes(
+                services, requested, request.comparison
+            )
     else:
         await services.queue.submit(override)
     return answer
 
 
-async def _changes_rewards(services: Services, requested: RequestedFinal) -> bool:
-    """Whether a new version would have other rewards than the current one."""
-    certificate, placed = requested.final.in_force, requested.placed
-    if certificate is None or placed is None:
-        return False
+async def _current_header(services: Services, requested: RequestedFinal) -> ListHeader | None:
+    """The header of the current list; None without one, or if its rows are lost."""
+    if (certificate := requested.final.in_force) is None:
+        return None
     try:
-        header = await read_list(services, requested, certificate, lambda its: its.summary.header)
-    except Unavailable:  # its rows are lost, which a revision repairs
-        return False
-    return header.rewards != rewards_in(placed.definition)
+        return await read_list(services, requested, certificate, lambda its: its.summary.header)
+    except Unavailable:  # a revision repairs this
+        return None
 
 
 def _named(regions: Mapping[str, str], without: list[str]) -> set[str]:

@@ -34,7 +34,7 @@ class FinalEntry(msgspec.Struct):
     """One row of the final standings.
 
     member: null if the member was erased, in which case `member_digest` is present.
-    banned: present and true if the member is currently banned. The certified row does not change.
+    banned: present and true if the member is now banned or disqualified; the row does not change.
     band: present if the board, or the requested grouping, had bands; null if none applies.
     groups: its place in each of its groups. Present on overall pages of a board with groupings.
     rank_uncertain: only in standings that version 0.3 or earlier certified on a sharded ring, if it
@@ -136,7 +136,7 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         answer.total = certificate.members if group is None else reader.index.size(group)
         for number in reader.numbers(group, request.offset, request.limit or PAGE_DEFAULT):
             row = reader.row(number)
-            entry = _entry(state, answer.board, row, certificate.score_format)
+            entry = _entry(state, requested.scope, row, certificate.score_format)
             if group is not None:
                 entry.rank = reader.rank_in(group, row)
             elif rewards is not None and rewards.groups:
@@ -172,7 +172,7 @@ def _tag_of(page: FinalAnswer) -> str:
     return page.certificate.hash + TAG_SEPARATOR + digest
 
 
-def _entry(state: State, board: str, row: FinalRow, score_format: ScoreFormat) -> FinalEntry:
+def _entry(state: State, scope: str, row: FinalRow, score_format: ScoreFormat) -> FinalEntry:
     name = name_of_row(row)
     entry = FinalEntry(
         rank=row.rank,
@@ -180,7 +180,7 @@ def _entry(state: State, board: str, row: FinalRow, score_format: ScoreFormat) -
         score=score_format.show(row.score),
         reached_at=time_text(row.reached_ms),
     )
-    if row.member is not None and state.bans.hides(row.member, board):
+    if row.member is not None and state.bans.hides(row.member, scope):
         entry.banned = True
     if name is None:
         entry.member_digest = row.member_digest.hex()

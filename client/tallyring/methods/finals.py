@@ -1,12 +1,26 @@
-"""Reads of certified final standings."""
+"""Reads and revisions of certified final standings."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from inspect import isawaitable
+from typing import Any
 
 from tallyring.answers import answer
-from tallyring.finals import Final, FinalPage, FinalRank, Finals, LateChanges, final_page
+from tallyring.consumer import Row, Steps, Store, StoreCall, consume
+from tallyring.finals import (
+    Final,
+    FinalPage,
+    FinalRank,
+    FinalResult,
+    Finals,
+    LateChanges,
+    Revision,
+    final_page,
+)
 from tallyring.methods.base import PAGE, BaseClient, flag
+from tallyring.transport import path_of
 
 
 class FinalMethods(BaseClient):
@@ -55,16 +69,68 @@ class FinalMethods(BaseClient):
 
     async def final_pages(self, final: Final, *, limit: int = PAGE) -> AsyncGenerator[FinalPage]:
         """Yield all pages of an item of the feed; FinalChanged if a region has other rows."""
+        async for document in self._final_documents(final, limit):
+            yield final.checked(final_page(document))
+
+    async def _final_documents(self, final: Final, limit: int) -> AsyncGenerator[Any]:
+        query = {"version": final.version, "generation": final.generation, "limit": limit}
         for offset in range(0, final.members, limit):
-            page = await self.final_top(
-                final.board,
-                final.window,
-                limit=limit,
-                offset=offset,
-                version=final.version,
-                generation=final.generation,
-            )
-            yield final.checked(page)
+            path = "boards", final.board, "windows", final.window, "final"
+            yield await self._get({**query, "offset": offset}, *path)
+
+    async def final_results(
+        self, store: Store, *, board: str | None = None, name: str = "tallyring"
+    ) -> AsyncGenerator[FinalResult]:
+        """Yield each member's certified result once, and again after each revision.
+
+        It ends at the end of the feed; call it again later. Replaced and conflicting versions and
+        erased members are skipped. A result is recorded when you request the next one, so the last
+        one before a crash is repeated, with the same `key`. Run one consumer per `name` at a time.
+
+        Args:
+            store: keeps the cursor and the results so far: an object with `get` and `set`, such as
+                a Redis client, or a mapping, such as a `dbm` file.
+            name: the prefix of its keys. Consumers with different names are independent.
+        """
+        async with aclosing(self._result_steps(board, name)) as steps:
+            async for step in steps:
+                if isinstance(step, StoreCall):
+                    result = step.run(store)
+                    step.result = await result if isawaitable(result) else result
+                else:
+                    yield step
+
+    def _result_steps(self, board: str | None, name: str) -> Steps:
+        async def rows_of(final: Final) -> AsyncGenerator[list[Row]]:
+            async for document in self._final_documents(final, PAGE):
+                final.checked(final_page({**document, "entries": []}))
+                yield document["entries"]
+
+        return consume(name, board, self.finals, rows_of)
+
+    async def revise(
+        self,
+        board: str,
+        window: str,
+        *,
+        reason: str = "",
+        without: Sequence[str] = (),
+        dry_run: bool = False,
+    ) -> Revision:
+        """Start a version with late entries and disqualifications. It needs the admin scope.
+
+        Args:
+            without: unreachable regions or agents that need not agree.
+            dry_run: change nothing, and return whose result would change.
+        """
+        path = path_of("boards", board, "windows", window, "certify")
+        body = {"revise": True, "reason": reason, "without": [*without]}
+        query = {"dry_run": flag(dry_run)}
+        while True:
+            response = await self.request("POST", path, body, query, repeatable=dry_run)
+            if not (changes := response.get("changes")) or changes["ready"]:
+                return answer(Revision, response)
+            query["comparison"] = changes["id"]
 
     async def late_changes(
         self,

@@ -8,7 +8,7 @@ from tallyring.answers import Written, answer
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
 from tallyring.methods.base import BaseClient, given
-from tallyring.moderation import Ban, BanWritten, Erasure, Explanation, Outliers
+from tallyring.moderation import Ban, BanWritten, Disqualified, Erasure, Explanation, Outliers
 from tallyring.transport import path_of
 
 
@@ -64,6 +64,22 @@ class ModerationMethods(BaseClient):
     async def ban_status(self, member: str, *, board: str | None = None) -> Ban:
         """A member's ban on one board, or by default its global ban."""
         return answer(Ban, await self.request("GET", _ban_path(member, board)))
+
+    async def disqualify(
+        self, board: str, window: str, member: str, *, reason: str | None = None
+    ) -> Disqualified:
+        """Remove a member from one window, open or closed. A certified one needs `revise`."""
+        path = path_of("boards", board, "windows", window, "disqualifications", member)
+        body = given(reason=reason)
+        return answer(Disqualified, await self._request_with_region("PUT", path, body, {}))
+
+    async def reinstate(
+        self, board: str, window: str, member: str, *, reason: str | None = None
+    ) -> Disqualified:
+        """Undo a disqualification, or admit a member whose ban has expired to the next revision."""
+        path = path_of("boards", board, "windows", window, "disqualifications", member)
+        query = {"reason": reason}
+        return answer(Disqualified, await self._request_with_region("DELETE", path, None, query))
 
     async def erase(self, member: str) -> Erasure:
         """Erase a member in every region, and permanently block its name."""

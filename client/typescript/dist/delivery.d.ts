@@ -34,6 +34,7 @@ export declare class MemoryOutbox implements Outbox {
         groups?: {
             [key: string]: string | null;
         } | null;
+        skip_closed?: boolean | null;
         board: string;
     }>;
     protected newest: number;

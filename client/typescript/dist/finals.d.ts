@@ -1,4 +1,5 @@
-// Made by `make typescript` from 8a7a4e11bd99abc2
+// Made by `make typescript` from 1839ac1695ca7afc
+import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
@@ -6,6 +7,7 @@ export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];
 export type Finals = Schemas["FinalsAnswer"];
 export type LateChanges<S = number> = Scored<Schemas["LateAnswer"], S>;
+export type Revision<S = number> = Scored<Schemas["OverrideAnswer"], S>;
 /** Selects a group and a version of final standings; by default all members and the current one. */
 export type FinalReading = {
     group?: string;
@@ -30,6 +32,27 @@ export declare class FinalMethods extends ReadMethods {
     finalPages<S = number>(final: Final, { limit }?: {
         limit?: number | undefined;
     }): AsyncGenerator<FinalPage<S>>;
+    /**
+     * Yield each member's certified result once, and again after each revision. It ends at the end of
+     * the feed; call it again later. Replaced and conflicting versions and erased members are skipped.
+     *
+     * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
+     * recorded when you request the next one, so the last one before a crash is repeated, with the
+     * same `key`. Run one consumer per `name` at a time.
+     */
+    finalResults<S = number>(store: Store, { board, name }?: {
+        board?: string;
+        name?: string;
+    }): AsyncGenerator<FinalResult<S>>;
+    /**
+     * Start a version with late entries and disqualifications. It needs the admin scope. `without`
+     * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+     */
+    revise<S = number>(board: string, window: string, given?: {
+        reason?: string;
+        without?: string[];
+        dryRun?: boolean;
+    }): Promise<Revision<S>>;
     /** The members whose score changed after certification, and those who are banned now. */
     lateChanges<S = number>(board: string, window: string, query?: {
         limit?: number;

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 8a7a4e11bd99abc2
-/** Reads of certified final standings. */
+// Made by `make typescript` from 1839ac1695ca7afc
+/** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
+import { consume } from "./consumer.js";
 import { refusal } from "./errors.js";
 import { ReadMethods } from "./reads.js";
 import { path } from "./transport.js";
@@ -29,6 +30,33 @@ export class FinalMethods extends ReadMethods {
                 throw refusal({ code: "final_changed", detail, status: 412, definite: true });
             }
             yield page;
+        }
+    }
+    /**
+     * Yield each member's certified result once, and again after each revision. It ends at the end of
+     * the feed; call it again later. Replaced and conflicting versions and erased members are skipped.
+     *
+     * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
+     * recorded when you request the next one, so the last one before a crash is repeated, with the
+     * same `key`. Run one consumer per `name` at a time.
+     */
+    finalResults(store, { board, name = "tallyring" } = {}) {
+        return consume(this, store, name, board);
+    }
+    /**
+     * Start a version with late entries and disqualifications. It needs the admin scope. `without`
+     * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+     */
+    async revise(board, window, given = {}) {
+        const where = path("boards", board, "windows", window, "certify");
+        const body = { revise: true, reason: given.reason, without: given.without };
+        const repeatable = given.dryRun === true;
+        for (let comparison;;) {
+            const query = { dry_run: repeatable ? "true" : undefined, comparison };
+            const response = await this.request("POST", where, { body, query, repeatable });
+            if (response.changes?.ready !== false)
+                return response;
+            comparison = response.changes.id;
         }
     }
     /** The members whose score changed after certification, and those who are banned now. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5e142622e1817572
+// Made by `make typescript` from 7d62ae0dbe37a9ae
 import { CorrectionMethods } from "./corrections.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
@@ -6,6 +6,10 @@ export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
 export type Ban = Schemas["BanAnswer"];
 /** The result of setting or lifting a ban. Pass it as `after` like any other write. */
 export type BanWritten = Ban & {
+    region: string;
+};
+/** The result of `disqualify` or `reinstate`. If `certified`, the window needs a revision. */
+export type Disqualified = Schemas["DisqualificationAnswer"] & {
     region: string;
 };
 export type Erasure = Schemas["ErasureAnswer"];
@@ -29,6 +33,14 @@ export declare class ModerationMethods extends CorrectionMethods {
     }): Promise<BanWritten>;
     /** A member's ban on one board, or by default its global ban. */
     banStatus(member: string, given?: OnBoard): Promise<Ban>;
+    /** Remove a member from one window, open or closed. A certified one needs `revise`. */
+    disqualify(board: string, window: string, member: string, { reason }?: {
+        reason?: string;
+    }): Promise<Disqualified>;
+    /** Undo a disqualification, or admit a member whose ban has expired to the next revision. */
+    reinstate(board: string, window: string, member: string, { reason }?: {
+        reason?: string;
+    }): Promise<Disqualified>;
     /** Erase a member in every region, and permanently block its name. */
     erase(member: string): Promise<Erasure>;
     /** The progress of an erasure; null if the responding region knows of none. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5e142622e1817572
+// Made by `make typescript` from 7d62ae0dbe37a9ae
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";
@@ -27,6 +27,16 @@ export class ModerationMethods extends CorrectionMethods {
     /** A member's ban on one board, or by default its global ban. */
     async banStatus(member, given = {}) {
         return this.request("GET", banPath(member, given));
+    }
+    /** Remove a member from one window, open or closed. A certified one needs `revise`. */
+    async disqualify(board, window, member, { reason } = {}) {
+        const where = path("boards", board, "windows", window, "disqualifications", member);
+        return this.requestWithRegion("PUT", where, { body: { reason } });
+    }
+    /** Undo a disqualification, or admit a member whose ban has expired to the next revision. */
+    async reinstate(board, window, member, { reason } = {}) {
+        const where = path("boards", board, "windows", window, "disqualifications", member);
+        return this.requestWithRegion("DELETE", where, { query: { reason } });
     }
     /** Erase a member in every region, and permanently block its name. */
     async erase(member) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from f154e1ac60cabf41
+// Made by `make typescript` from 4e1ea982e36458ff
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -9,14 +9,16 @@
 import { BoardMethods } from "./boards.js";
 export type { Settings } from "./base.js";
 export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
+export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Retracted } from "./corrections.js";
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
+export type { Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
-export type { Ban, BanWritten, Erasure, Explanation, Outliers } from "./moderation.js";
+export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Outliers } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";

@@ -1,5 +1,6 @@
-/** Reads of certified final standings. */
+/** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
+import { type FinalResult, type Store, consume } from "./consumer.js";
 import { refusal } from "./errors.js";
 import { ReadMethods } from "./reads.js";
 import { path } from "./transport.js";
@@ -10,6 +11,7 @@ export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];
 export type Finals = Schemas["FinalsAnswer"];
 export type LateChanges<S = number> = Scored<Schemas["LateAnswer"], S>;
+export type Revision<S = number> = Scored<Schemas["OverrideAnswer"], S>;
 /** Selects a group and a version of final standings; by default all members and the current one. */
 export type FinalReading = {
   group?: string;
@@ -55,6 +57,41 @@ export class FinalMethods extends ReadMethods {
         throw refusal({ code: "final_changed", detail, status: 412, definite: true });
       }
       yield page as FinalPage<S>;
+    }
+  }
+
+  /**
+   * Yield each member's certified result once, and again after each revision. It ends at the end of
+   * the feed; call it again later. Replaced and conflicting versions and erased members are skipped.
+   *
+   * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
+   * recorded when you request the next one, so the last one before a crash is repeated, with the
+   * same `key`. Run one consumer per `name` at a time.
+   */
+  finalResults<S = number>(
+    store: Store,
+    { board, name = "tallyring" }: { board?: string; name?: string } = {},
+  ): AsyncGenerator<FinalResult<S>> {
+    return consume(this, store, name, board);
+  }
+
+  /**
+   * Start a version with late entries and disqualifications. It needs the admin scope. `without`
+   * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+   */
+  async revise<S = number>(
+    board: string,
+    window: string,
+    given: { reason?: string; without?: string[]; dryRun?: boolean } = {},
+  ): Promise<Revision<S>> {
+    const where = path("boards", board, "windows", window, "certify");
+    const body = { revise: true, reason: given.reason, without: given.without };
+    const repeatable = given.dryRun === true;
+    for (let comparison: string | undefined; ; ) {
+      const query = { dry_run: repeatable ? "true" : undefined, comparison };
+      const response = await this.request("POST", where, { body, query, repeatable });
+      if (response.changes?.ready !== false) return response;
+      comparison = response.changes.id;
     }
   }
 

@@ -9,6 +9,8 @@ export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
 export type Ban = Schemas["BanAnswer"];
 /** The result of setting or lifting a ban. Pass it as `after` like any other write. */
 export type BanWritten = Ban & { region: string };
+/** The result of `disqualify` or `reinstate`. If `certified`, the window needs a revision. */
+export type Disqualified = Schemas["DisqualificationAnswer"] & { region: string };
 export type Erasure = Schemas["ErasureAnswer"];
 /** Selects the ban on one board; by default the global ban. */
 type OnBoard = { board?: string };
@@ -48,6 +50,28 @@ export class ModerationMethods extends CorrectionMethods {
   /** A member's ban on one board, or by default its global ban. */
   async banStatus(member: string, given: OnBoard = {}): Promise<Ban> {
     return this.request("GET", banPath(member, given));
+  }
+
+  /** Remove a member from one window, open or closed. A certified one needs `revise`. */
+  async disqualify(
+    board: string,
+    window: string,
+    member: string,
+    { reason }: { reason?: string } = {},
+  ): Promise<Disqualified> {
+    const where = path("boards", board, "windows", window, "disqualifications", member);
+    return this.requestWithRegion("PUT", where, { body: { reason } });
+  }
+
+  /** Undo a disqualification, or admit a member whose ban has expired to the next revision. */
+  async reinstate(
+    board: string,
+    window: string,
+    member: string,
+    { reason }: { reason?: string } = {},
+  ): Promise<Disqualified> {
+    const where = path("boards", board, "windows", window, "disqualifications", member);
+    return this.requestWithRegion("DELETE", where, { query: { reason } });
   }
 
   /** Erase a member in every region, and permanently block its name. */

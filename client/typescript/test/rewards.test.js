@@ -25,3 +25,25 @@ test("the feed leads to every row", async () => {
   assert.deepEqual((await game.finals(next, { board: "b" })).finals, []);
   await assert.rejects(game.finalPages({ ...final, hash: "0" }).next(), { code: "final_changed" });
 });
+
+test("each result is yielded once, with the previous one after a revision", async () => {
+  const store = new Map();
+  const results = async (limit) => {
+    const taken = [];
+    for await (const { member, previous, row } of game.finalResults(store, { board: "b" })) {
+      if (taken.length === limit) break;
+      taken.push([member, previous?.rank, row?.rank].join());
+    }
+    return taken;
+  };
+  assert.deepEqual(await results(1), ["ann,,1"]);
+  assert.deepEqual(await results(1), ["bob,,2"]);
+  await game.disqualify("b", "previous:day", "ann");
+  const { version } = await game.revise("b", "previous:day", { reason: "ann is a bot" });
+  while ((await game.finalTop("b", "previous:day")).certificate.version < version) {
+    await new Promise((resolve) => setTimeout(resolve, 20));
+  }
+  assert.deepEqual(await results(), ["bob,2,1", "cy,,2", "dee,,3", "ann,1,"]);
+  store.delete("tallyring/cursor/b");
+  assert.deepEqual(await results(), []);
+});

@@ -114,6 +114,9 @@ test("final standings", async () => {
   await game.ban("cy");
   const late = await game.lateChanges("b", window);
   assert.deepEqual(late.banned_entries.map((row) => row.member), ["cy"]);
+  assert.equal((await game.disqualify("b", window, "ann", { reason: "bot" })).certified, true);
+  assert.equal((await game.revise("b", window, { dryRun: true })).changes.leaves, 2);
+  assert.equal((await game.reinstate("b", window, "ann")).hidden, false);
 });
 
 test("moderation", async () => {

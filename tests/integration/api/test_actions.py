@@ -183,6 +183,8 @@ async def use_moderation(call):
         assert (await call(f"show_ban{suffix}", **where, member=NEAR)).banned
         assert len((await call("list_bans", **CUP, after=ban.position)).bans) == 1
         assert not (await call(f"delete_ban{suffix}", **where, member=NEAR)).banned
+    assert (await call("disqualify", **CUP, window="all", member=NEAR)).hidden
+    assert not (await call("reinstate", **CUP, window="all", member=NEAR)).hidden
     assert (await call("erase_member", member="eve")).changed
     assert (await call("show_erasure", member="eve")).erased_at
 

@@ -8,6 +8,7 @@ import pytest
 from tallyring import AsyncClient, FinalChanged, NotCertified
 from tallyring.redis import AsyncReader
 
+from agent.finals import previews
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.api_finals_rig import DAY, certifying_api
 from tests.integration.fixtures.barrier import settled
@@ -54,6 +55,36 @@ async def test_python_client(api):
             await anext(game.final_pages(replace(final, hash="0")))
         with pytest.raises(FinalChanged):  # the feed could not see the conflict yet
             final.checked(replace(await game.final_top("b", DAY), conflict=True))
+
+
+async def test_slow_preview_is_awaited(api, monkeypatch):
+    monkeypatch.setattr(previews, "WAIT_S", 0.001)
+    path = f"/v1/boards/b/windows/{DAY}/certify"
+    async with AsyncClient(api.url, timeout_s=60) as game:
+        await game.disqualify("b", DAY, "ann")
+        first = await game.request("POST", path, {"revise": True}, {"dry_run": "true"})
+        assert (first["changes"]["ready"], first["changes"]["members"]) == (False, [])
+        changes = (await game.revise("b", DAY, dry_run=True)).changes
+    moved = {each.member: each.after and each.after.groups["team"].band for each in changes.members}
+    assert moved == {"ann": None, "bob": "up", "cy": "up"}
+
+
+async def test_conflicting_version_is_skipped_until_its_revision(api, monkeypatch):
+    async with AsyncClient(api.url, timeout_s=60) as game:
+        finals, store = game.finals, {}
+
+        async def conflicting(*arguments, **options):
+            feed = await finals(*arguments, **options)
+            return replace(feed, finals=[replace(each, conflict=not each.version) for each in feed])
+
+        async def results():
+            return [(each.key, each.previous) async for each in game.final_results(store)]
+
+        monkeypatch.setattr(game, "finals", conflicting)
+        assert await results() == []
+        await game.revise("b", DAY)
+        expected = [(f"b/0/{DAY}/1/{name}", None) for name in ("ann", "bob", "cy", "dee")]
+        await eventually(results, equals=expected)
 
 
 @pytest.mark.skipif(NODE is None, reason="node is not installed")

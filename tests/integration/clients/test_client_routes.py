@@ -127,6 +127,9 @@ def finals(game):
     game.ban("cy")
     late = game.late_changes("b", DAY)
     assert (late.late, [(row.rank, row.member) for row in late.banned_entries]) == (0, [(3, "cy")])
+    assert game.disqualify("b", DAY, "ann", reason="bot").certified
+    assert game.revise("b", DAY, dry_run=True).changes.leaves == 2
+    assert not game.reinstate("b", DAY, "ann").hidden
 
 
 def moderation(game):

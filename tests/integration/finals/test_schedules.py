@@ -4,13 +4,13 @@ from datetime import datetime
 
 import pytest
 import pytest_asyncio
-from tallyring import AsyncClient, TallyringError, WindowClosed
+from tallyring import AsyncClient, Entry, TallyringError, WindowClosed
 from tallyring.redis import AsyncReader
 
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
-from tests.integration.fixtures.sharded_finals_rig import ranked, running_finals
+from tests.integration.fixtures.sharded_finals_rig import ranked, rows, running_finals
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -165,3 +165,40 @@ async def test_previous_week_works_on_every_read_route(finals, tmp_path):
     await finals.set_clock("2027-05-13T12:00:00Z")
     await assert_selects(finals, "xp", name, None, {})
     assert (await finals.final("eu", "xp", name))["window"] == week
+
+
+async def test_only_window_gets_an_end_and_later_writes_skip_its_board(finals):
+    season = "season:cup,start=2027-06-05T00:00:00Z,every=7d,duration=2d,keep=20d"
+    first, cli = f"{CUP}:2027-06-05", Cli(finals.ring["eu"])
+    await finals.set_clock("2027-06-05T10:00:00Z")
+    await cli.says("board", "define", "last", "--rule", "sum", "--window", season)
+    await finals.define("coins", "eu", rule="sum")
+    await finals.play("us", "last", {ANN: 5, CY: 3})
+    past = await cli.call(
+        "board", "update", "last", "--window", f"{season},end=2027-06-05T09:00:00Z"
+    )
+    assert "windows[0].end" in past.stderr
+
+    # The end cuts the running occurrence short, which keeps its scores.
+    await cli.says("board", "update", "last", "--window", f"{season},end=2027-06-06T00:00:00Z")
+    await settled(finals.ring)
+    await finals.play("us", "last", {CY: 4})
+    await assert_selects(finals, "last", CUP, first, {CY: 7, ANN: 5})
+    assert await current(finals, "last") == (first, "2027-06-06T00:00:00.000Z")
+    await finals.set_clock("2027-06-06T01:00:00Z")
+    assert rows(await finals.final("us", "last", first)) == [(CY, 7), (ANN, 5)]
+
+    await finals.set_clock("2027-06-12T10:00:00Z")
+    await assert_selects(finals, "last", CUP, first, {CY: 7, ANN: 5})
+    now_s = datetime.fromisoformat(finals.now).timestamp()
+    async with AsyncClient(finals.ring["us"].url, clock=lambda: now_s) as game:
+        for member in ANN, CY:
+            with pytest.raises(WindowClosed):
+                await game.write(Entry("coins", member, add=1), Entry("last", member, add=1))
+            written = await game.write(
+                Entry("last", member, add=1, skip_closed=True),
+                Entry("coins", member, add=2, skip_closed=True),
+            )
+            outcomes = [(each.board_closed, each.score) for each in written]
+            assert outcomes == [(True, {}), (False, {"all": 2})]
+    assert "skipped" in await cli.says("add", "last", ANN, "1", "--skip-closed")

@@ -1,0 +1,125 @@
+"""Compares two lists of final standings by member: who enters, who leaves, whose result changes.
+
+The rows are joined in a temporary SQLite database, so memory grows only with the number of groups.
+"""
+
+from __future__ import annotations
+
+import heapq
+import sqlite3
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from typing import Literal, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import UNSET
+
+from agent.boards.final_rewards import GroupPlace, GroupRanks, Rewards
+from agent.boards.final_rows import FinalRow
+from agent.store.final_list import Paced
+
+SHOWN_MAX = 1_000
+
+Listed: TypeAlias = tuple[Rewards | None, Iterable[FinalRow]]
+Change: TypeAlias = Literal["enters", "leaves", "changes"]
+_Stored: TypeAlias = tuple[int, int, list[tuple[str, str, int]]]
+"""A row's rank and score, and its grouping, value and rank in each of its groups."""
+
+_pack = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder(_Stored).decode
+_JOINED = """
+SELECT member, max(row) FILTER (WHERE NOT side), max(row) FILTER (WHERE side)
+FROM rows GROUP BY member
+"""
+
+
+class Result(NamedTuple):
+    """A member's result in one list."""
+
+    rank: int
+    score: int
+    band: str | None
+    groups: dict[str, GroupPlace]
+
+    def without_ranks(self) -> object:
+        """What is compared: one member that enters or leaves shifts every later rank."""
+        places = [
+            msgspec.structs.replace(place, rank=UNSET, total=UNSET, band=place.band or None)
+            for place in self.groups.values()
+        ]
+        return self.score, self.band, places
+
+
+class Difference(NamedTuple):
+    """A member's results in both lists; None in one that lacks it."""
+
+    member: bytes
+    before: Result | None
+    after: Result | None
+
+    @property
+    def change(self) -> Change:
+        """The kind of difference."""
+        return "enters" if self.before is None else "leaves" if self.after is None else "changes"
+
+    @property
+    def best_rank(self) -> int:
+        """The better of its ranks."""
+        return min(each.rank for each in (self.before, self.after) if each is not None)
+
+
+class Compared(NamedTuple):
+    """The number of differences of each kind, and the SHOWN_MAX with the best ranks."""
+
+    counts: Counter[Change]
+    shown: list[Difference]
+
+
+class _Side:
+    """One list. Its results are known once all rows were stored."""
+
+    def __init__(self, db: sqlite3.Connection, side: int, listed: Listed, pace: Paced) -> None:
+        self._rewards, rows = listed
+        self._total, ranks = 0, GroupRanks()
+        for row in rows:
+            self._total += 1
+            groups = [(*group, ranks.add(group, row.rank)) for group in (row.groups or {}).items()]
+            if row.member is not None:
+                values = row.member, side, _pack((row.rank, row.score, groups))
+                db.execute("INSERT INTO rows VALUES (?, ?, ?)", values)
+            pace()
+        self._sizes = ranks.sizes()
+
+    def result(self, stored: bytes | None) -> Result | None:
+        if stored is None:
+            return None
+        rank, score, groups = _unpack(stored)
+        if (rewards := self._rewards) is None:
+            return Result(rank, score, None, {})
+        places = {
+            name: rewards.place((name, value), its_rank, self._sizes[name, value])
+            for name, value, its_rank in groups
+        }
+        return Result(rank, score, rewards.band(rank, self._total) or None, places)
+
+
+def compare(before: Listed, after: Listed, pace: Paced) -> Compared:
+    """Compare two lists. Erased members count in ranks and totals, but are not reported."""
+    counts = Counter[Change]()
+    with closing(sqlite3.connect("", isolation_level=None)) as db:
+        db.execute("CREATE TABLE rows (member, side, row)")
+        db.execute("BEGIN")
+        old, new = _Side(db, 0, before, pace), _Side(db, 1, after, pace)
+
+        def differences() -> Iterator[Difference]:
+            for member, old_row, new_row in db.execute(_JOINED):
+                was, now = old.result(old_row), new.result(new_row)
+                if was is None or now is None or was.without_ranks() != now.without_ranks():
+                    difference = Difference(member, was, now)
+                    counts[difference.change] += 1
+                    yield difference
+                pace()
+
+        shown = heapq.nsmallest(SHOWN_MAX, differences(), key=lambda each: each.best_rank)
+    return Compared(counts, shown)

@@ -1,0 +1,88 @@
+"""Keeps members out of a revision whose ban has merely expired (agent/boards/expired_bans.py).
+
+Each of them gets a disqualification. The digest of the revision covers it like any ban, so the
+agents agree on the result even if they knew different histories.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from agent.boards.bans import Ban
+from agent.boards.catalog import BoardWindow
+from agent.boards.expired_bans import expired_ban
+from agent.boards.finals import Final
+from agent.crdt.space import BANS_SPACE
+from agent.errors import Unavailable
+from agent.finals.supply import Need, Supply
+from agent.projection.expected import intact_after
+from agent.replica.moderation import ContinueBans
+from agent.store.commit_queue import CommitQueue
+from agent.store.final_list import Held, Paced
+from agent.store.job import Job
+from agent.store.list_folder import ListFolder
+from agent.store.readers import Readers
+from agent.store.reads import Snapshot
+
+PAGE_CELLS = 64
+COMMIT_MEMBERS = 200
+
+
+def expired_bans_in(
+    snapshot: Snapshot, placed: BoardWindow, final: Final, pace: Paced
+) -> Iterator[tuple[bytes, Ban]]:
+    """The members with an `expired_ban`, with or without a row. This reads all bans."""
+    after = b""
+    while page := intact_after(snapshot, BANS_SPACE, after, PAGE_CELLS):
+        for member, slots in page:
+            ban = expired_ban(slots, placed, final)
+            if ban is not None and not snapshot.state.erased.closed(member):
+                yield member, ban
+        after = page[-1][0]
+        pace()
+
+
+class ExpiredBans:
+    """Finds and disqualifies those members, in shard 0."""
+
+    def __init__(
+        self, queue: CommitQueue, scans: Readers, lists: ListFolder, supply: Supply
+    ) -> None:
+        self._queue, self._scans, self._lists, self._supply = queue, scans, lists, supply
+
+    async def find(self, placed: BoardWindow, final: Final) -> dict[bytes, Ban]:
+        """The members that a revision keeps out. Some of them may have no score.
+
+        Raises:
+            Unavailable: the current list is being fetched.
+        """
+        assert final.in_force is not None
+        held = Held(placed.space, final.in_force.hash, final.in_force.members)
+        with Job() as job:
+            expired = await self._scans.read(
+                lambda snapshot: dict(expired_bans_in(snapshot, placed, final, job.rest))
+            )
+            try:
+                return expired and await asyncio.to_thread(self._without_row, held, expired, job)
+            except ValueError:
+                if self._supply.has_failed(held):  # a revision is how a lost list is replaced
+                    return expired
+                self._supply.request(held, Need.URGENT)
+                raise Unavailable("busy", "the final standings are being fetched") from None
+
+    def _without_row(self, held: Held, expired: dict[bytes, Ban], job: Job) -> dict[bytes, Ban]:
+        absent = {}
+        with self._lists.open(held) as reader:
+            for member, ban in expired.items():
+                if reader.find(member) is None:
+                    absent[member] = ban
+                job.rest()
+        return absent
+
+    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+        """Disqualify the members that `find` returns."""
+        members = [*(await self.find(placed, final)).items()]
+        for start in range(0, len(members), COMMIT_MEMBERS):
+            part = tuple(members[start : start + COMMIT_MEMBERS])
+            await self._queue.submit(ContinueBans(placed.scope, part, placed.expires_ms))

@@ -1,0 +1,124 @@
+"""Actions that remove a member from one window, and undo that.
+
+A disqualification is a ban whose scope is that window; see agent/boards/bans.py.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.expired_bans import expired_ban
+from agent.boards.finals import Final
+from agent.crdt.fingerprint import is_value
+from agent.crdt.space import BANS_SPACE
+from agent.entry import name_bytes
+from agent.replica.moderation import ContinueBans, LiftBan, SetBan
+from agent.service.bans import BY_CHARACTERS_MAX, REASON_CHARACTERS_MAX, checked_reason
+from agent.service.dispatch import Context, Request, action
+from agent.service.erasures import cell_counts
+from agent.service.services import Services
+from agent.store.commit_queue import Receipt
+from agent.store.finals import final_in
+
+
+class DisqualificationAnswer(msgspec.Struct):
+    """A member's status in one window after the request.
+
+    hidden: it is disqualified, or banned on the board or globally.
+    certified: the window has final standings, which change only through a revision.
+    scored: only in PUT responses; whether the member has data on this board.
+    """
+
+    board: str
+    generation: int
+    window: str
+    member: str
+    disqualified: bool
+    hidden: bool
+    certified: bool
+    changed: bool
+    position: str
+    scored: bool | UnsetType = UNSET
+
+
+class DisqualificationRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Why the member is disqualified."""
+
+    reason: Annotated[str, msgspec.Meta(extra_json_schema={"maxLength": REASON_CHARACTERS_MAX})] = (
+        ""
+    )
+
+
+class _InWindow(Request):
+    board: str
+    window: str
+    member: str
+
+
+class Disqualify(_InWindow):
+    """A member to remove from one window."""
+
+    terms: DisqualificationRequest = msgspec.field(default_factory=DisqualificationRequest)
+
+
+class Reinstate(_InWindow):
+    """The disqualification to undo."""
+
+    reason: str | None = None
+
+
+@action("admin", writes=True, placement="policy")
+async def disqualify(context: Context, request: Disqualify) -> DisqualificationAnswer:
+    """Remove a member from one window, open or closed."""
+    services, member = context.services, name_bytes(request.member)
+    placed, final = await _find(services, request)
+    reason, by = checked_reason(request.terms.reason), context.caller.name[:BY_CHARACTERS_MAX]
+    scored = placed.board.name in await cell_counts(services, member)
+    receipt = await services.queue.submit(SetBan(member, placed.scope, None, reason, by))
+    return _answer(services, request, placed, final, receipt, scored)
+
+
+@action("admin", writes=True, placement="policy")
+async def reinstate(context: Context, request: Reinstate) -> DisqualificationAnswer:
+    """Undo a disqualification, or admit a member whose ban has expired to the next revision."""
+    services, member = context.services, name_bytes(request.member)
+    placed, final = await _find(services, request)
+    reason, by = checked_reason(request.reason or ""), context.caller.name[:BY_CHARACTERS_MAX]
+    slots = await services.readers.read(lambda snapshot: snapshot.slots_of(BANS_SPACE, member))
+    intact = [cell for cell in slots if is_value(cell[1])]
+    if (ban := expired_ban(intact, placed, final)) is not None:  # a lift needs something to lift
+        await services.queue.submit(ContinueBans(placed.scope, ((member, ban),), None))
+    receipt = await services.queue.submit(LiftBan(member, placed.scope, reason, by))
+    return _answer(services, request, placed, final, receipt)
+
+
+async def _find(services: Services, request: _InWindow) -> tuple[BoardWindow, Final]:
+    board = services.queue.state.catalog.board(request.board)
+    placed = board.place(board.resolve(request.window, services.board_now_ms()))
+    return placed, await services.readers.read(lambda snapshot: final_in(snapshot, placed.space))
+
+
+def _answer(
+    services: Services,
+    request: _InWindow,
+    placed: BoardWindow,
+    final: Final,
+    receipt: Receipt,
+    scored: bool | UnsetType = UNSET,
+) -> DisqualificationAnswer:
+    return DisqualificationAnswer(
+        board=placed.board.name,
+        generation=placed.board.generation,
+        window=placed.window.id,
+        member=request.member,
+        disqualified=isinstance(request, Disqualify),
+        hidden=receipt.state.bans.hides(name_bytes(request.member), placed.scope),
+        certified=final.in_force is not None,
+        changed=bool(receipt.changed),
+        position=services.position(receipt.state),
+        scored=scored,
+    )

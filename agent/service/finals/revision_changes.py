@@ -1,0 +1,90 @@
+"""The part of a revision's dry run that lists whose result would change."""
+
+from __future__ import annotations
+
+import msgspec
+
+from agent.boards.final_rewards import GroupPlace
+from agent.boards.score_format import ScoreFormat
+from agent.entry import Score
+from agent.finals.comparison import SHOWN_MAX, Change, Result
+from agent.service.finals.lookup import RequestedFinal
+from agent.service.services import Services
+
+
+class RevisedResult(msgspec.Struct):
+    """A member's result in one version. `groups` has its place in each of its groups."""
+
+    rank: int
+    score: Score
+    band: str | None
+    groups: dict[str, GroupPlace]
+
+
+class RevisedMember(msgspec.Struct):
+    """A member that enters or leaves, or whose score, band, group or league move changes."""
+
+    member: str
+    change: Change
+    before: RevisedResult | None
+    after: RevisedResult | None
+
+
+class RevisionChanges(msgspec.Struct):
+    """How a revision would differ from the current version, by the data in this region.
+
+    ready: false while a large window is being compared. Repeat the request with `id` as
+        `comparison`; the counts and lists are empty until then.
+    enters, leaves, changes: the number of members with each kind of change.
+    members: those with the best ranks, up to `shown_max`. A change of rank alone is not listed.
+    kept_out: members that stay out because their ban merely expired, up to `shown_max`.
+    """
+
+    id: str
+    ready: bool
+    enters: int
+    leaves: int
+    changes: int
+    members: list[RevisedMember]
+    kept_out: list[str]
+    shown_max: int
+
+
+async def revision_changes(
+    services: Services, requested: RequestedFinal, comparison: str | None
+) -> RevisionChanges:
+    """Compare a certified window with the list that a revision would make now."""
+    placed, current = requested.placed, requested.final.in_force
+    assert placed is not None
+    assert current is not None
+    preview = await services.certifier.previews.wait_for(placed, requested.final, comparison)
+    if preview.compared is None:
+        return RevisionChanges(preview.id, False, 0, 0, 0, [], [], SHOWN_MAX)
+    (counts, shown), is_erased = preview.compared, services.queue.state.erased.closed
+    return RevisionChanges(
+        id=preview.id,
+        ready=True,
+        enters=counts["enters"],
+        leaves=counts["leaves"],
+        changes=counts["changes"],
+        members=[
+            RevisedMember(
+                each.member.decode(errors="replace"),
+                each.change,
+                _shown(each.before, current.score_format),
+                _shown(each.after, placed.definition.score_format),
+            )
+            for each in shown
+            if not is_erased(each.member)
+        ],
+        kept_out=[
+            each.decode(errors="replace") for each in preview.kept_out if not is_erased(each)
+        ],
+        shown_max=SHOWN_MAX,
+    )
+
+
+def _shown(result: Result | None, score_format: ScoreFormat) -> RevisedResult | None:
+    if result is None:
+        return None
+    return RevisedResult(result.rank, score_format.show(result.score), result.band, result.groups)

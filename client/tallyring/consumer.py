@@ -1,0 +1,117 @@
+"""Turns the feed of final standings into each member's results, once.
+
+The caller's store has JSON under keys that start with the consumer's name. WINDOW stands for board,
+generation and window ID. The TypeScript client uses the same format.
+
+    cursor/BOARD            the feed's cursor
+    window/WINDOW           the first and the newest version that were begun, and the roster's pages
+    roster/WINDOW/NUMBER    members that have had a row, to find those that a revision removes
+    member/WINDOW/MEMBER    the version and the row that were last yielded
+
+`previous` comes from the store, so it is true even if a version was replaced halfway through.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator, Callable, Mapping, MutableMapping
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeAlias
+
+from tallyring.answers import answer
+from tallyring.finals import Final, FinalEntry, FinalResult, Finals
+
+Row: TypeAlias = Mapping[str, Any]
+
+
+class KeyValueStore(Protocol):
+    """A store such as a Redis client. With AsyncClient, its methods may be coroutines."""
+
+    def get(self, key: str, /) -> Any:
+        """The text or bytes of a key, or None."""
+
+    def set(self, key: str, value: str, /) -> Any:
+        """Store a value."""
+
+
+Store: TypeAlias = KeyValueStore | MutableMapping[Any, Any]
+
+
+@dataclass(slots=True)
+class StoreCall:
+    """A read, or a write of `value`. The caller's own thread runs it and sets `result`."""
+
+    key: str
+    value: object = None
+    result: Any = None
+
+    def run(self, store: Any) -> Any:
+        """Call the store."""
+        if self.value is None:
+            return store.get(self.key)
+        write = store.set if hasattr(store, "set") else store.__setitem__
+        return write(self.key, json.dumps(self.value, separators=(",", ":")))
+
+    def loaded(self, default: Any = None) -> Any:
+        """The value that was read."""
+        return default if self.result is None else json.loads(self.result)
+
+
+Steps: TypeAlias = AsyncGenerator[StoreCall | FinalResult]
+
+
+async def consume(
+    name: str,
+    board: str | None,
+    feed_after: Callable[..., Any],
+    rows_of: Callable[[Final], AsyncGenerator[list[Row]]],
+) -> Steps:
+    """Yield the results up to the end of the feed, and the store calls between them."""
+    yield (stored := StoreCall(f"{name}/cursor/{board or ''}"))
+    feed: Finals = await feed_after(stored.loaded(), board=board)
+    while feed.finals:
+        for final in feed:
+            if final.current and not final.conflict:
+                async for step in _version(name, final, rows_of(final)):
+                    yield step
+        yield StoreCall(stored.key, feed.next)
+        feed = await feed_after(feed.next, board=board)
+
+
+async def _version(name: str, final: Final, pages: AsyncGenerator[list[Row]]) -> Steps:
+    where, version = f"{final.board}/{final.generation}/{final.window}", final.version
+    yield (stored := StoreCall(f"{name}/window/{where}"))
+    window = stored.loaded({"first": version, "newest": version, "done": -1, "pages": 0})
+    if version < window["newest"] or version == window["done"]:
+        return
+    window["newest"] = version
+    yield StoreCall(stored.key, window)
+
+    async def results(rows: Mapping[str, Row | None]) -> Steps:
+        lasts = {member: StoreCall(f"{name}/member/{where}/{member}") for member in rows}
+        for last in lasts.values():
+            yield last
+        if unknown := [each for each, row in rows.items() if row and lasts[each].result is None]:
+            yield StoreCall(f"{name}/roster/{where}/{window['pages']}", unknown)
+            window["pages"] += 1
+            yield StoreCall(stored.key, window)
+        for member, row in rows.items():
+            last_version, previous = lasts[member].loaded((-1, None))
+            if last_version < version and (row or previous):
+                yield FinalResult(
+                    final=final,
+                    member=member,
+                    row=answer(FinalEntry, row) if row else None,
+                    previous=answer(FinalEntry, previous) if previous else None,
+                    key=f"{where}/{version}/{member}",
+                )
+                yield StoreCall(lasts[member].key, (version, row))
+
+    async for page in pages:
+        async for step in results({row["member"]: row for row in page if row["member"]}):
+            yield step
+    for number in range(window["pages"] if window["first"] != version else 0):
+        yield (roster := StoreCall(f"{name}/roster/{where}/{number}"))
+        async for step in results(dict.fromkeys(roster.loaded([]))):
+            yield step
+    yield StoreCall(stored.key, {**window, "done": version})

@@ -1,0 +1,25 @@
+// Made by `make typescript` from a50f0245e976c5a7
+/** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
+import type { Final, FinalMethods } from "./finals.js";
+import type { Schemas, Scored } from "./types.js";
+type Row<S> = Scored<Schemas["FinalEntry"], S>;
+type Text = string | null | undefined;
+/** A store such as a Redis client or a `Map`. Its methods may return promises. */
+export type Store = {
+    get(key: string): Text | Promise<Text>;
+    set(key: string, value: string): unknown;
+};
+/** One member's result in one version. */
+export type FinalResult<S = number> = {
+    final: Final;
+    member: string;
+    /** Null if a revision has removed the member. */
+    row: Row<S> | null;
+    /** The row that was last yielded for this member and window, if any. */
+    previous: Row<S> | null;
+    /** Unique for the member, window and version; use it as an idempotency key. */
+    key: string;
+};
+/** Yield the results up to the end of the feed. */
+export declare function consume(client: FinalMethods, store: Store, name: string, board?: string): AsyncGenerator<FinalResult<any>>;
+export {};
