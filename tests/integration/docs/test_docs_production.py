@@ -1,0 +1,80 @@
+"""docs/operations/production.md runs on loopback, with a folder in place of the bucket."""
+
+import json
+import re
+import shutil
+import ssl
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+
+import aiohttp
+
+from cluster.local_ring.agent import free_port
+from cluster.local_ring.rank_servers import start_server
+from tests.integration.docs.test_docs_recipes import Terminal
+from tests.unit.documents import ROOT, fences, page
+from tests.waiting import eventually
+
+REGIONS = ("eu", "us")
+
+
+async def stop(process):
+    process.terminate()
+    assert await process.wait() == 0
+
+
+async def test_go_to_production(tmp_path):
+    blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
+    credentials, config, agent, reader, check, scrape = blocks
+    ports = {(region, shown): free_port() for region in REGIONS for shown in ("7401", "7501")}
+    ring, bucket = tmp_path / "ring", tmp_path / "bucket"
+    terminal = Terminal(ROOT, "")
+
+    def local(text, region="eu"):
+        text = re.sub(
+            r"(\w+)\.example\.com:(\d+)", lambda m: f"127.0.0.1:{ports[m.groups()]}", text
+        )
+        text = re.sub(r"0\.0\.0\.0:(\d+)", lambda m: f"127.0.0.1:{ports[region, m[1]]}", text)
+        text = re.sub("/(etc|var/lib)/tallyring", str(tmp_path / region), text)
+        text = text.replace("~/ring", str(ring)).replace("s3://bucket/prefix", str(bucket))
+        assert set(re.findall(r"://([^:/]+)", text)) <= {"127.0.0.1"}
+        return text
+
+    await terminal.run(local(credentials))
+    async with AsyncExitStack() as stack:
+        for region in REGIONS:
+            redis = await start_server(stack, tmp_path / f"redis-{region}", "--save", "")
+            (folder := tmp_path / region).mkdir()
+            for name in ("ring.secret", "tokens.toml", "ca.pem", f"{region}.pem", f"{region}.key"):
+                shutil.copy(ring / name, folder)
+            own = re.sub(r'(= "(?:https://)?)eu\b', rf"\g<1>{region}", config)
+            own = re.sub(r'rediss://[^"]+', redis.url, own)
+            (folder / "agent.toml").write_text(local(own, region))
+            for command in (agent, reader):
+                process = await terminal.start(f"exec {local(command, region)}")
+                stack.push_async_callback(stop, process)
+
+        token = (ring / "operator.token").read_text().strip()
+        session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=ring / "ca.pem")),
+            headers={"Authorization": f"Bearer {token}"},
+        )
+        await stack.enter_async_context(session)
+
+        async def field(port, path, *names):
+            with suppress(aiohttp.ClientConnectionError, KeyError):
+                async with session.get(f"https://127.0.0.1:{port}{path}") as response:
+                    value = json.loads(await response.text())
+                for name in names:
+                    value = value[name]
+                return value
+
+        for port in ports.values():
+            await eventually(partial(field, port, "/readyz?for=ranks", "ready"), poll_s=0.2)
+        for region in REGIONS:
+            status = partial(field, ports[region, "7401"], "/v1/ring")
+            await eventually(partial(status, "backup", "taken_at"), poll_s=0.2)
+            await eventually(partial(status, "problems"), equals=[], poll_s=0.2)
+        await terminal.run(local(check + scrape))
+        score = partial(field, ports["us", "7501"], "/v1/boards/points/entries/ann", "score")
+        await eventually(score, equals=30, poll_s=0.2)
