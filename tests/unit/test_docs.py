@@ -6,12 +6,13 @@ import importlib
 import re
 import tomllib
 from collections.abc import Callable, Iterator
-from dataclasses import fields
+from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import get_args, get_type_hints
 
 import msgspec
 import pytest
+import tallyring
 
 from agent.api.http.problem import problem_of
 from agent.boards.definition import Definition, Rule, ScoreRange, Ties
@@ -85,7 +86,7 @@ def board_names(text: str) -> Problems:
 def tie_budget(text: str) -> Problems:
     """The greatest score beside each tick, by window: one more takes the next tick, or none."""
     checked = 0
-    for name, row in _first_column(sections(text, 3)["Tie resolution"]):
+    for name, row in _first_column(sections(text, 2)["Tie resolution"]):
         sizes = [cell.replace(",", "") for cell in row[1:]]
         if not all(map(str.isdecimal, sizes)):
             continue
@@ -146,6 +147,21 @@ def redis_names(text: str) -> Problems:
         yield from _same(heading, {name for name, _ in _first_column(parts[heading])}, real)
 
 
+def result_fields(text: str) -> Problems:
+    """Each result type has a row that names its fields, or types whose fields it includes."""
+    types = {
+        name: {field.name for field in fields(kind)}
+        for module in (tallyring.answers, tallyring.finals, tallyring.moderation)
+        for name, kind in vars(module).items()
+        if is_dataclass(kind)
+    }
+    shown = {name: ticked(row[2]) for name, row in _first_column(text)}
+    yield from _same("type", set(shown), set(types))
+    for name in shown.keys() & types.keys():
+        named = {field for word in shown[name] for field in types.get(word, [word])}
+        yield from _same(name, named - {"None"}, types[name])
+
+
 def groups(text: str) -> Problems:
     yield from _same("group", {name for name, _ in _first_column(text)}, set(GROUPS))
 
@@ -194,12 +210,13 @@ CHECKS = [
     ("docs/reference/configuration.md", example_config, "127.0.0.1:7401", "[::1]:1"),
     ("docs/reference/configuration.md", variables, "GOSSIP_POKE_S", "GOSSIP_POKE"),
     ("docs/reference/redis.md", redis_names, "`tick_ms`", "`tick`"),
+    ("docs/reference/python-results.md", result_fields, "`top_percent`; ", ""),
     ("docs/internals/architecture.md", numbers, "100,000", "10,000"),
     ("docs/internals/protocol.md", defaults, "(50", "(60"),
     ("docs/operations/security.md", tokens, "`admin`", "`root`"),
     ("docs/operations/monitoring.md", alarms, "`tail_lost`", "`tail`"),
     ("docs/guides/boards.md", window_kinds, "`season:NAME`", "`year`"),
-    ("docs/guides/boards.md", tie_budget, "4,095", "4,094"),
+    ("docs/reference/boards.md", tie_budget, "4,095", "4,094"),
     ("docs/guides/boards.md", board_names, "`latest`", "`newest`"),
     ("docs/performance.md", groups, "`background`", "`backdrop`"),
     ("CONTRIBUTING.md", places, "`SetBan`", "`MakeBan`"),

@@ -150,7 +150,7 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     with pytest.raises(AssertionError, match=r"2 of \d+ members"):
         await follow(compare.partition("Then compare")[2])
 
-    await follow("".join(others))
+    await follow("".join(others) + sections(page("docs/guides/boards.md"), 2)["Extend a season"])
     assert await scores(regions, "drivers", "year") == {"007": 13.5}
     assert await scores(regions, "cup-long", "season:s1") == {"ann": 42}
 

@@ -1,9 +1,11 @@
-"""The manual's recipes for undoing a reset and widening a score range run as written."""
+"""The shell recipes of the guides run as written."""
 
 import asyncio
+import json
 import os
 import sys
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -89,3 +91,30 @@ async def test_widen_the_score_range(ring, game, tmp_path):
     for script in scripts("docs/guides/scoring.md", "Score range"):
         await Terminal(tmp_path, ring["eu"].url).run(script)
     await eventually(lambda: score(game, "gold"), equals=9_000_000_200_000_000)
+
+
+async def test_opening_examples(ring, game, tmp_path):
+    terminal = Terminal(tmp_path, ring["eu"].url)
+    define, retry, correct, export = (
+        fences(page(f"docs/guides/{name}.md"))[0].body
+        for name in ("boards", "retries", "corrections", "export")
+    )
+    await terminal.run(f"AT={datetime.now(UTC).isoformat()}\n{define}{retry}")
+    await eventually(lambda: score(game, "points"), equals=33)
+    await terminal.run(correct)
+    await eventually(lambda: score(game, "points"), equals=120)
+
+    await terminal.run(export)
+    file = tmp_path / "points.csv"
+    file.write_text(file.read_text().replace("ann,120", "ann,75"))
+    await terminal.run(*scripts("docs/guides/export.md", "Import it again"))
+    await eventually(lambda: score(game, "points"), equals=75)
+    await terminal.run(*scripts("docs/guides/boards.md", "Change a board"))
+
+
+async def test_move_the_clock(tmp_path):
+    request, response = scripts("docs/guides/testing.md", "Move the clock over HTTP")
+    settings = {"agent": {"clock": "manual"}, "ring": {"shards": 1}}
+    async with LocalRing(("eu",), settings=settings) as ring:
+        await Terminal(tmp_path, ring["eu"].url).run(f"exec > response.json\n{request}")
+    assert json.loads((tmp_path / "response.json").read_text()) == json.loads(response)
