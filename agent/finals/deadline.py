@@ -5,7 +5,7 @@ Agents with equal digests propose their copy by voting for it. Each agent votes 
 copy or for one that it has fetched, and a majority of equal votes certifies. Two majorities share
 an agent, so version 0 has one content, whether or not it turns out to be unanimous.
 
-The concurrent outcomes are listed in docs/guides/final-standings.md.
+The concurrent outcomes are listed in docs/reference/final-standings.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A history is a few operations on one member, sent one after another to any agents. Its result
 depends on the *view* of each operation: the earlier ones that its agent had received. The oracle
 tries every view that includes the agent's own operations and explains the response, and applies the
-table of concurrent updates in docs/guides/corrections.md. Amounts are chosen so that a response
+table of corrections in docs/reference/concurrent-updates.md. Amounts are chosen so that a response
 identifies its view, which usually leaves one possible score.
 """
 

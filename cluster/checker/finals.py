@@ -2,7 +2,7 @@
 
 Every month that is over is asked for in every region, and its rows are held against the
 expectation: rank, member and score of each, in order. The hash is worked out again from the rows of
-one region's export, as docs/guides/final-standings.md says, so that it is the hash of what is
+one region's export, as docs/reference/final-standings.md says, so that it is the hash of what is
 shown.
 """
 
@@ -130,7 +130,7 @@ async def _certified(session: aiohttp.ClientSession, base: str) -> dict[str, Any
 
 
 async def _hash_of_export(session: aiohttp.ClientSession, base: str) -> str:
-    """Compute the hash of exported rows, as docs/guides/final-standings.md says."""
+    """Compute the hash of exported rows, as docs/reference/final-standings.md says."""
     async with session.get(f"{base}?format=jsonl") as response:
         response.raise_for_status()
         lines = [json.loads(line) for line in (await response.text()).splitlines()]

@@ -1,6 +1,6 @@
 """The oracle for corrections, imports and discounts: the score that requests must produce.
 
-It applies the table of concurrent updates in docs/guides/corrections.md to the acknowledged
+It applies the table of corrections in docs/reference/concurrent-updates.md to the acknowledged
 requests. Cells only tell it what an agent had received when it accepted one.
 """
 

@@ -104,7 +104,7 @@ async def test_a_changed_export_is_noticed(api: Api, tmp_path: Path, what: str) 
 async def test_the_pages_own_check_says_true_and_false(api: Api, tmp_path: Path) -> None:
     snippet = next(
         each.body
-        for each in fences(page("docs/guides/final-standings.md"))
+        for each in fences(page("docs/reference/final-standings.md"))
         if each.info == "python"
     )
     await certified(api, ann=5, bob=4, cy=3)

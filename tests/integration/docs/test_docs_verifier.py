@@ -35,7 +35,7 @@ async def test_the_verifier_checks_a_sharded_export(session, tmp_path):
     header, *rows, _ = map(json.loads, export.splitlines())
     assert len(header["shards"]) == 1
     assert [(row["shard"], row["shard_rank"]) for row in rows] == [(0, 1), (0, 2), (0, 3)]
-    blocks = fences(page("docs/guides/final-standings.md"))
+    blocks = fences(page("docs/reference/final-standings.md"))
     (script,) = (block.body for block in blocks if block.info == "python")
     file = tmp_path / "final.jsonl"
     for content, verdict in (

@@ -247,7 +247,7 @@ async def test_bands_that_change_while_a_window_is_pending_apply_to_every_shard(
     for region in ("eu", "us"):
         await assert_certified(finals, region, "changed", day, oracle(changed, entries))
         assert not (await finals.final(region, "changed", day))["conflict"]
-    blocks = fences(page("docs/guides/final-standings.md"))
+    blocks = fences(page("docs/reference/final-standings.md"))
     (script,) = (block.body for block in blocks if block.info == "python")
     command = [sys.executable, "-c", script, finals.ring.folder / "rewards.jsonl"]
     assert (await asyncio.to_thread(subprocess.check_output, command)).strip() == b"True"
