@@ -195,7 +195,8 @@ def test_long_list_is_unchanged(released_trees, tmp_path):
 
 
 def assert_manual_accepts(tree, file):
-    blocks = fences((tree / "docs/guides/final-standings.md").read_text())
+    folder = "reference" if tree == ROOT else "guides"
+    blocks = fences((tree / "docs" / folder / "final-standings.md").read_text())
     (script,) = (block.body for block in blocks if block.info == "python")
     output = subprocess.check_output([sys.executable, "-c", script, file], text=True)
     assert output.strip() == "True", (tree.name, file.name)

@@ -9,7 +9,7 @@ import pytest
 
 from agent.boards.definition import Definition, ScoreRange, changeable, check
 from agent.boards.rules import mean
-from agent.boards.rules.base import Part, Standing
+from agent.boards.rules.base import Note, Part, Standing
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.entry import Entry
@@ -50,7 +50,7 @@ def test_a_member_has_a_score_once_it_has_enough_entries() -> None:
     a, b = three(Definition(rule="mean", min_entries=3), names="ab")
     assert a.write("b", Entry("m", add=4), Entry("m", add=5)).scores[0] == [{}, {}]
     assert standing(a) is None
-    assert b.one("b", Entry("m", add=9)) == ({}, ((), None, ()))
+    assert b.one("b", Entry("m", add=9)) == ({}, Note())
     meet(a, b)
     assert {found and found.score for found in (standing(a), standing(b))} == {6_000}
     check_equal([a, b])
