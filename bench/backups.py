@@ -26,7 +26,7 @@ from bench.scale import Scale
 from bench.workload import MIB, START_S
 from cluster.local_ring.ring import LocalRing
 
-BASELINE_TURN = 10  # in multiples of `Scale.seconds`
+BASELINE = "without a backup"
 
 
 async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
@@ -49,12 +49,21 @@ async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         async def has_finished() -> bool:
             return isfinite(await workload.metric(agent, "tallyring_backup_age_seconds"))
 
+        async def is_flushing() -> bool:
+            return len(workload.segments_of(agent)) > 1
+
+        async def has_flushed() -> bool:
+            return not await is_flushing()
+
+        await workload.flushed(agent)
         async with load.running():
+            # The baseline includes a flush, because a backup may overlap one.
             began_s = time.monotonic()
-            await asyncio.sleep(BASELINE_TURN * scale.seconds)
+            await load.until(BASELINE, is_flushing)
+            await load.until(BASELINE, has_flushed)
             store.unlink()
-            await load.until("before the backup", has_begun)
-            load.intervals["before the backup"] = began_s, time.monotonic()
+            await load.until(BASELINE, has_begun)
+            load.intervals[BASELINE] = began_s, time.monotonic()
             await load.until("backup", has_finished)
         for figure in load.figures:
             yield figure

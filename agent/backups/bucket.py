@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from io import BytesIO
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, NamedTuple
 
 from agent.config import S3, backup_location
 from agent.errors import StoreError
+from agent.store.gradual_files import STEP_BYTES, sync_step
 from agent.store.lock import make_folder, sync_file, sync_folder
 
 if TYPE_CHECKING:  # optional at run time
@@ -80,14 +83,13 @@ class Bucket:
     def write(self, key: str, content: IO[bytes] | bytes) -> None:
         """Store an object durably. It appears whole or not at all."""
         with self._errors(f"write {key}"):
-            if self.folder is not None:
-                make_folder((self.folder / key).parent)
-            self._store.put(key, content, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
-            if self.folder is not None:  # the library does not sync files
-                with (self.folder / key).open("rb") as file:
-                    sync_file(file.fileno())
-                for parent in Path(key).parents:
-                    sync_folder(self.folder / parent)
+            if self.folder is None:
+                self._store.put(key, content, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
+                return
+            source = BytesIO(content) if isinstance(content, bytes) else content
+            _write_file(self.folder / key, source)
+            for parent in Path(key).parents:
+                sync_folder(self.folder / parent)
 
     def delete(self, keys: Sequence[str]) -> None:
         """Delete objects in this order. Another agent may be deleting the same ones."""
@@ -111,6 +113,22 @@ class Bucket:
             yield
         except (BaseError, OSError, ValueError) as error:
             raise StoreError(f"{self.url}: cannot {action}: {_reason(error)}") from None
+
+
+def _write_file(path: Path, content: IO[bytes]) -> None:
+    """The library neither syncs files nor limits its use of the disk, which may be the agent's."""
+    unfinished = path.with_name(f"{path.name}#{secrets.randbits(63)}")  # it does not list these
+    make_folder(path.parent)
+    try:
+        with unfinished.open("xb") as file:
+            while block := content.read(STEP_BYTES):
+                file.write(block)
+                sync_step(unfinished)
+            file.flush()
+            sync_file(file.fileno())
+        unfinished.replace(path)
+    finally:
+        unfinished.unlink(missing_ok=True)
 
 
 def _reason(error: Exception) -> str:

@@ -144,11 +144,10 @@ def read_manifest(bucket: Bucket, part: Part) -> Manifest:
     return manifest
 
 
-def choose(url: str, backups: Sequence[Scheduled], at_ms: int | None) -> Scheduled:
-    """The newest of some ordered backups that has no write from after `at_ms`."""
-    earlier = [backup for backup in backups if at_ms is None or backup.taken_ms <= at_ms]
-    if earlier:
-        return earlier[-1]
+def choose(url: str, backups: Sequence[Scheduled], at_ms: int | None) -> dict[str, Scheduled]:
+    """By region, the newest of some ordered backups that has no write from after `at_ms`."""
+    if chosen := {each.region: each for each in backups if at_ms is None or each.taken_ms <= at_ms}:
+        return chosen
     if at_ms is None or not backups:
         raise StoreError(f"{url}: has no complete backup")
     raise StoreError(

@@ -6,10 +6,9 @@ import hashlib
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, Scheduled, choose, read_manifest, select
+from agent.backups.catalog import Part, Scheduled, read_manifest
 from agent.entry import time_ms
 from agent.errors import Malformed, OutOfRange, StoreError
 from agent.limits import TIME_MS_MAX
@@ -17,13 +16,6 @@ from agent.store.archive import Progress, in_silence, pack, unpack, verify
 from agent.store.lock import make_folder
 
 LATEST = "latest"
-
-
-class Downloaded(NamedTuple):
-    """A scheduled backup on the local disk. With shards, its files are `file`.0, `file`.1, ..."""
-
-    backup: Scheduled
-    file: Path
 
 
 def parse_when(when: str) -> int | None:
@@ -34,36 +26,6 @@ def parse_when(when: str) -> int | None:
         raise StoreError(
             f"{when[:40]!r} is neither {LATEST!r} nor a time such as 2026-11-30T14:05:00Z"
         ) from None
-
-
-def download(
-    url: str,
-    when: str,
-    folder: Path,
-    *,
-    ring: str | None = None,
-    region: str | None = None,
-    with_lists: bool = True,
-    progress: Progress = in_silence,
-) -> Downloaded:
-    """Download the newest complete backup that has no write from after `when`.
-
-    Args:
-        when: `latest` or an RFC 3339 time.
-        ring: needed only if several share the store.
-        region: by default, any.
-
-    Raises:
-        ConfigError: the URL is invalid.
-        StoreError: there is no such backup, it is corrupt, or it cannot be transferred.
-    """
-    at_ms, bucket = parse_when(when), Bucket(url)
-    backup = choose(url, select(url, bucket.objects(), ring, region), at_ms)
-    file = folder / f"{backup.region}-{backup.taken_ms}.backup"
-    for part in backup.parts:
-        target = file if part.shards == 1 else file.with_name(f"{file.name}.{part.shard}")
-        download_part(bucket, part, target, with_lists=with_lists, progress=progress)
-    return Downloaded(backup, file)
 
 
 def download_part(

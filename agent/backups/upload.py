@@ -36,8 +36,9 @@ from agent.backups.thinning import thin
 from agent.errors import ConfigError, StoreError
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.disk_room import missing_bytes
+from agent.store.gradual_files import remove_gradually
 from agent.store.list_folder import list_files, lists_folder
-from agent.store.lock import make_folder, sync_file
+from agent.store.lock import make_folder
 
 ROOM_FACTOR = 2  # a copy of the database, and the compressed file
 POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
@@ -120,9 +121,7 @@ class Upload:
         self._scratch.mkdir()
         file = self._scratch / "shard"
         try:
-            write_backup(
-                self._database, file, self._now_ms(), progress=self._rest, with_lists=False
-            )
+            write_backup(self._database, file, self._now_ms(), with_lists=False, gradually=True)
             part = self._part._replace(taken_ms=self._now_ms())
             # After the database is copied, because a list exists before its certificate.
             lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
@@ -130,6 +129,7 @@ class Upload:
                 sha256 = _sha256(content)
                 self._write(part.data_key, content)
         finally:
+            remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
         self._bucket.write(part.manifest_key, msgspec.json.encode(Manifest(FORMAT, sha256, lists)))
 
@@ -159,14 +159,6 @@ class Upload:
         task, folder = self._task, self._database.parent
         if missing := missing_bytes(folder, task.free_min_bytes, task.local_shards, size_bytes):
             raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
-
-    def _rest(self, _stage: str, _done: int, _total: int) -> None:
-        """Sync after each step, because clients' writes would wait for one large sync."""
-        began_s = time.monotonic()
-        for path in self._scratch.iterdir():
-            with path.open("rb") as file:
-                sync_file(file.fileno(), data_only=True)
-        time.sleep(time.monotonic() - began_s)
 
 
 def _sha256(content: IO[bytes]) -> str:

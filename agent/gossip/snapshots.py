@@ -202,7 +202,14 @@ class SnapshotServer:
                 raise StoreError("the agent is stopping")
             self._stalls_at_s = now_s() + STALLED_S + database_bytes / CHECK_BYTES_PER_S_MIN
 
-        write_backup(self._database, path, self._now_ms(), progress=progress, with_lists=False)
+        write_backup(
+            self._database,
+            path,
+            self._now_ms(),
+            progress=progress,
+            with_lists=False,
+            gradually=True,
+        )
         _, id_ = verify(path, progress)
         return path, id_, path.stat().st_size
 

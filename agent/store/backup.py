@@ -35,6 +35,7 @@ from agent.store.archive import (
     verify,
 )
 from agent.store.flush import end_journal, recover, replay
+from agent.store.gradual_files import remove_gradually, sync_step
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
 from agent.store.list_folder import RestoredLists, list_files, lists_folder
@@ -49,6 +50,7 @@ from agent.store.schema import (
     open_writer,
 )
 from agent.store.tables import Tables
+from agent.store.writeback import write_out
 
 SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while one is being made
 UNREADABLE = "its data cannot be imported"
@@ -72,11 +74,15 @@ def write_backup(
     progress: Progress = in_silence,
     overwrite: bool = False,
     with_lists: bool = True,
+    gradually: bool = False,
 ) -> Backup:
     """Back up an agent's file, also while the agent writes to it.
 
     Also the snapshot with which a new agent joins (agent/gossip/snapshots.py), which omits the
     lists of final standings. They are read last, because a list exists before its certificate.
+
+    Args:
+        gradually: use the disk in short steps, so that a running agent's writes do not wait.
 
     Raises:
         StoreError: `database` can't be read or is damaged, or `target` exists or can't be written.
@@ -85,12 +91,19 @@ def write_backup(
     if target.exists() and not overwrite:
         raise StoreError(f"{target}: already exists; choose another file or use --force")
     copy, batch = _beside(target, ".copy"), _beside(target, ".part")
+
+    def step(stage: str, done: int, total: int) -> None:
+        if gradually:
+            sync_step(copy, batch)
+        progress(stage, done, total)
+
     try:
-        with _copied(database, copy, progress) as journal:
+        with _copied(database, copy, step) as journal:
             backup = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
-        pack(
-            backup, copy, batch, progress, list_files(lists_folder(database)) if with_lists else ()
-        )
+        if gradually:
+            with copy.open("rb") as file:
+                write_out(file.fileno())  # the pages that the journal's commits changed
+        pack(backup, copy, batch, step, list_files(lists_folder(database)) if with_lists else ())
         batch.replace(target)
         sync_folder(target.parent)
     except sqlite3.Error as error:  # the disk filled up beside the copy
@@ -98,6 +111,8 @@ def write_backup(
     except OSError as error:
         raise StoreError(f"{target}: cannot be written: {error.strerror or error}") from error
     finally:
+        if gradually:
+            remove_gradually(copy)
         _remove(copy)
         _remove(batch)
     return backup
@@ -220,6 +235,7 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
                 raise StoreError(f"{database}: is a SQLite file, but not a Tallyring database")
             target.execute("PRAGMA synchronous = OFF")  # the final file is synced later
             source.backup(target, pages=COPY_PAGES, progress=report, sleep=0)
+            source.execute("COMMIT")  # the agent cannot checkpoint while this is open
             whole = target.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok"
     except sqlite3.Error as error:
         raise StoreError(f"{database}: {damage(error, remedy)}") from error
@@ -243,6 +259,7 @@ def _without_identity(
 ) -> Backup:
     """Remove the identity from a copy; returns the backup's header."""
     with closing(open_writer(copy)) as connection:
+        connection.execute("PRAGMA synchronous = OFF")  # or its checkpoint is one large sync
         damage_found = _complete(connection, journal)
         if damage_found:
             raise StoreError(

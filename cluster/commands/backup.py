@@ -50,6 +50,7 @@ def _back_up(config: Config, file: Path, force: bool, as_json: bool) -> None:
             time.time_ns() // 1_000_000,
             progress=report,
             overwrite=force,
+            gradually=True,
         )
     took_s = time.monotonic() - began
     size = file.stat().st_size

@@ -82,11 +82,9 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
 
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
-        chosen = select(url, bucket.objects(), ring, region)
-        choose(url, chosen, at_ms)  # fails if there is none
-    if when is not None:
-        earlier = (each for each in chosen if at_ms is None or each.taken_ms <= at_ms)
-        chosen = [*{each.region: each for each in earlier}.values()]
+        stored = select(url, bucket.objects(), ring, region)
+        newest = choose(url, stored, at_ms)
+    chosen = stored if when is None else [*newest.values()]
     documents, intact = [], set[str]()
     with progress_bar() as report:
         for number, backup in enumerate(chosen):

@@ -111,7 +111,8 @@ def _downloaded_files(
     from agent.store.backup import SCHEDULED_FOLDER
 
     at_ms, bucket = parse_when(when), Bucket(url)
-    parts = choose(url, select(url, bucket.objects(), machine.ring.name, region), at_ms).parts
+    backups = select(url, bucket.objects(), machine.ring.name, region)
+    parts = choose(url, backups, at_ms)[region].parts
     if len(parts) != machine.ring.shards:
         raise CommandError(
             f"the backup has {plural(len(parts), 'shard')}, but ring.shards is"

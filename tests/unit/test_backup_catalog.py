@@ -46,9 +46,9 @@ def test_a_time_selects_no_backup_with_later_writes():
     stored = keys(MIDNIGHT, 0, 2) | keys(MIDNIGHT, 1, 2)
     stored |= keys(MIDNIGHT + HOUR, 0, 2) | keys(MIDNIGHT + HOUR, 1, 2, took_ms=MINUTE)
     first, second = backups = complete_backups(stored)
-    assert choose("url", backups, MIDNIGHT + HOUR + MINUTE - 1) == first
-    assert choose("url", backups, MIDNIGHT + HOUR + MINUTE) == second
-    assert choose("url", backups, None) == second
+    assert choose("url", backups, MIDNIGHT + HOUR + MINUTE - 1) == {"eu": first}
+    assert choose("url", backups, MIDNIGHT + HOUR + MINUTE) == {"eu": second}
+    assert choose("url", backups, None) == {"eu": second}
     with pytest.raises(StoreError, match=r"the oldest is from 2024-10-04T00:00:00\.500Z"):
         choose("url", backups, MIDNIGHT)
 

@@ -63,7 +63,7 @@ class Backups:
         """The nearest backup outside the interval, so that the rewind covers all of it."""
         backups = select(self.url, bucket.objects(), self.ring, self.region)
         if option == "--from":
-            return choose(self.url, backups, at_ms)
+            return choose(self.url, backups, at_ms)[self.region]
         for backup in backups:
             if backup.scheduled_ms >= at_ms:
                 return backup

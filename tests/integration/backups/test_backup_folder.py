@@ -2,18 +2,22 @@
 
 import os
 import shutil
+import sqlite3
 import sys
 import time
+from collections import Counter
+from contextlib import closing
 
 import pytest
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Part, complete_backups
-from agent.backups.download import download
+from agent.backups.download import download_part
 from agent.backups.upload import Task, Upload
 from agent.errors import StoreError
 from agent.store.archive import unpack, verify
 from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.gradual_files import STEP_BYTES
 from agent.store.lock import DATABASE
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.store_rig import SqliteBench
@@ -52,8 +56,8 @@ class Machine:
     def lists(self):
         return {path.read_bytes(): path for path in self.store.glob("*/*/finals/*")}
 
-    def downloaded_list(self, when):
-        file = download(str(self.store), when, self.folder).file
+    def downloaded_list(self, backup):
+        download_part(Bucket(str(self.store)), backup.parts[0], file := self.folder / "download")
         unpack(file, verify(file)[0], self.folder / "db", lambda *_: None, self.folder.joinpath)
         return (self.folder / LIST).read_bytes()
 
@@ -73,7 +77,7 @@ def machine(tmp_path):
     machine.bench.close()
 
 
-async def test_a_list_is_uploaded_once_and_again_after_an_erasure(machine):
+def test_a_list_is_uploaded_once_and_again_after_an_erasure(machine):
     machine.back_up(3)
     inode = machine.lists()[b"ann"].stat().st_ino
     machine.back_up(2)
@@ -82,8 +86,7 @@ async def test_a_list_is_uploaded_once_and_again_after_an_erasure(machine):
     assert machine.lists()[b"ann"].stat().st_ino == inode
     machine.write_list(b"---")
     machine.back_up(1)
-    listed = (await Cli().answers("backups", "list", machine.store))["backups"]
-    contents = [machine.downloaded_list(each["taken_at"]) for each in listed]
+    contents = [machine.downloaded_list(each) for each in machine.backups()]
     assert contents == [b"ann", b"ann", b"---"]
     assert machine.lists().keys() == {b"ann", b"---"}
 
@@ -105,6 +108,30 @@ def test_an_erased_name_leaves_with_the_last_backup_that_has_it(machine):
         path.unlink()
     machine.back_up()
     assert machine.lists().keys() == {b"---"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_no_single_sync_or_deletion_is_large(machine, monkeypatch):
+    """The journal's sync would wait for it."""
+    with closing(sqlite3.connect(machine.data / DATABASE)) as db, db:
+        db.execute("CREATE TABLE padding AS SELECT randomblob(?)", (4 * STEP_BYTES,))
+    synced, steps, unlink = Counter(), [], os.unlink
+
+    def sync(handle):
+        name, size = os.readlink(f"/proc/self/fd/{handle}"), os.fstat(handle).st_size
+        steps.append(size - synced[name])
+        synced[name] = size
+
+    def measured_unlink(path, *, dir_fd=None):
+        steps.append(os.stat(path, dir_fd=dir_fd).st_size)
+        unlink(path, dir_fd=dir_fd)
+
+    with monkeypatch.context() as patch:
+        for name, function in (("fsync", sync), ("fdatasync", sync), ("unlink", measured_unlink)):
+            patch.setattr(os, name, function)
+        machine.back_up()
+    assert sum(size > 4 * STEP_BYTES for size in synced.values()) == 3  # copy, compressed, stored
+    assert max(steps) < 2 * STEP_BYTES
 
 
 def test_a_restart_repeats_no_backup(machine):

@@ -1,0 +1,41 @@
+"""Writes and deletes large files in steps, on a disk that clients' writes depend on.
+
+The journal's sync waits behind one large sync, and behind the deletion of a large file on a file
+system that discards freed blocks. Each step is followed by a pause of the same length.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from agent.store.lock import sync_file
+
+STEP_BYTES = 2 * 2**20
+
+
+def sync_step(*paths: Path) -> None:
+    """Sync the files that exist. Call it after writing about `STEP_BYTES`."""
+    with _step():
+        for path in paths:
+            with suppress(FileNotFoundError), path.open("rb") as file:
+                sync_file(file.fileno(), data_only=True)
+
+
+def remove_gradually(path: Path) -> None:
+    """Delete a temporary file, if it exists. Other readers of it would see it shrink."""
+    with suppress(FileNotFoundError):
+        for size in range(path.stat().st_size - STEP_BYTES, 0, -STEP_BYTES):
+            with _step():
+                os.truncate(path, size)
+        path.unlink()
+
+
+@contextmanager
+def _step() -> Iterator[None]:
+    began_s = time.monotonic()
+    yield
+    time.sleep(time.monotonic() - began_s)
