@@ -10,7 +10,7 @@ from typing import NamedTuple
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ReadSet, Standing
 from agent.boards.rules.best_latest import Register
-from agent.boards.rules.rewind import Cells, Interval, Plan, plan
+from agent.boards.rules.rewind import Cells, Interval, Plan, finished_rewinds, plan
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OFFSET_MAX, Adjustment
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.discount import is_discount
@@ -25,6 +25,7 @@ from agent.replica.corrections import (
     mark_board,
     open_route,
     with_baseline,
+    write_marker,
 )
 from agent.replica.operation import Operation, Rewound
 from agent.replica.write_batch import WriteBatch
@@ -37,6 +38,7 @@ class Rewind(Operation):
     window: an ID. space: the window's space when the interval's states were read.
     members: each one's cells at the start and at the end of the interval.
     by: the token's name.
+    is_last: also record that the rewind has finished.
     """
 
     board: str
@@ -46,6 +48,7 @@ class Rewind(Operation):
     members: Mapping[bytes, tuple[Cells, Cells]]
     by: str = ""
     dry_run: bool = False
+    is_last: bool = False
 
     from_client = True
     alone = True  # a loaded group would lack the counters that entries change in the same batch
@@ -53,7 +56,7 @@ class Rewind(Operation):
     @property
     def cost(self) -> int:
         """The number of members."""
-        return len(self.members)
+        return max(1, len(self.members))
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """Every cell of the members, and their totals."""
@@ -92,6 +95,9 @@ class Rewind(Operation):
                 counts[planned] += 1
         if updates and not self.dry_run:
             _write(batch, board, updates)
+        is_recorded = any(map(self.interval.repeats, finished_rewinds(board.cells)))
+        if self.is_last and not (self.dry_run or is_recorded):
+            write_marker(batch, board, self.interval.marker)
         changed = (each for each in updates if each.before != each.after)
         return Rewound(counts, [(each.owner[1], each.before, each.after) for each in changed])
 

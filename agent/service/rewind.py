@@ -10,7 +10,7 @@ import msgspec
 from agent.boards.catalog import Board
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import Standing
-from agent.boards.rules.rewind import Cells, Interval
+from agent.boards.rules.rewind import Cells, Interval, finished_rewinds
 from agent.crdt.cell import row_of
 from agent.crdt.slot import Kind, is_of_key
 from agent.entry import Name, Score, name_bytes
@@ -35,11 +35,20 @@ class StoredMember(msgspec.Struct, gc=False):
     cells: list[MemberCell]
 
 
+class FinishedRewind(msgspec.Struct):
+    """The interval of a rewind that has finished, as in `RewindBatch`."""
+
+    from_ms: int
+    to_ms: int
+    open_ended: bool
+
+
 class CellsAnswer(msgspec.Struct):
     """A page of one shard's members in a window, ordered bytewise by name.
 
     `space` identifies the window's storage, and `read_ms` is the agent's clock before the read.
     `backup_to` is the location of its scheduled backups, or empty.
+    `rewinds` lists the board's finished rewinds, of which shard 0 learns first.
     `next` is null after the last page. Binary values are base64-encoded in JSON.
     """
 
@@ -49,6 +58,7 @@ class CellsAnswer(msgspec.Struct):
     shards: int
     space: bytes
     read_ms: int
+    rewinds: list[FinishedRewind]
     members: list[StoredMember]
     next: str | None
     max_lag_ms: int | None
@@ -89,6 +99,10 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
         shards=services.shards.count,
         space=placed.space,
         read_ms=now_ms,
+        rewinds=[
+            FinishedRewind(each.from_ms, each.to_ms, each.is_open)
+            for each in finished_rewinds(board.cells)
+        ],
         members=members,
         next=page[-1][0].decode() if page else None,
         max_lag_ms=services.freshness.of(state).max_lag_ms,
@@ -108,15 +122,17 @@ class RewindBatch(msgspec.Struct, forbid_unknown_fields=True):
 
     `from_ms` and `to_ms` are the times of those states, and identify the rewind. With `open_ended`,
     the second state is the live one, and `from_ms` alone identifies it.
+    `unapplied_ms` is the end of the last earlier rewind that had not finished in the first state.
+    `last` records the rewind as finished; send it to shard 0 after all other batches.
     """
 
     space: bytes
     from_ms: Annotated[int, msgspec.Meta(ge=0)]
     to_ms: int
-    members: Annotated[
-        list[RewindMember], msgspec.Meta(min_length=1, max_length=REWIND_MEMBERS_MAX)
-    ]
+    members: Annotated[list[RewindMember], msgspec.Meta(max_length=REWIND_MEMBERS_MAX)]
     open_ended: bool = False
+    unapplied_ms: int = 0
+    last: bool = False
 
 
 class RewindChange(msgspec.Struct):
@@ -137,7 +153,7 @@ class RewindCounts(msgspec.Struct):
     superseded: a later score or correction stays.
     erased: the member no longer exists.
     behind: not rewound, because the agent lacks part of `end`, or `end` lacks part of `start`.
-    overlapping: not rewound, because of another rewind that this one neither covers nor follows.
+    overlapping: not rewound, because the result could include what another rewind removed.
     """
 
     rewound: int = 0
@@ -188,10 +204,12 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
         if name in members:
             raise Malformed("is listed twice", field=f"{field}.member")
         members[name] = _cells(board, each.start, field), _cells(board, each.end, field)
-    interval = Interval(batch.from_ms, batch.from_ms, batch.to_ms, batch.open_ended)
+    interval = Interval(
+        batch.from_ms, batch.from_ms, batch.to_ms, batch.open_ended, batch.unapplied_ms
+    )
     by = context.caller.name
     receipt = await services.queue.submit(
-        Rewind(board.name, window, batch.space, interval, members, by, request.dry_run)
+        Rewind(board.name, window, batch.space, interval, members, by, request.dry_run, batch.last)
     )
     outcome = receipt.answer
     assert isinstance(outcome, Rewound)

@@ -188,6 +188,7 @@ def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup
                 backup = _describe(connection, copy, path.stat().st_mtime_ns // 1_000_000)
         with closing(open_writer(copy)) as connection:
             connection.execute("BEGIN")
+            _remove(copy)  # it stays readable, and a killed process leaves no data behind
             yield backup, Tables(connection)
 
 

@@ -4,15 +4,15 @@
 def expected_score(rule, events, removed=(), order="high"):
     """events: ("play", number), ("set", number or None) or ("import", number), oldest first.
 
-    removed: ranges of indexes. A `best` board stores only improvements, so a result that lost to
-    a removed one before the rewind is gone too.
+    removed: ranges of indexes. A result that was not stored because of a removed one is gone too:
+    `best` stores only improvements, and `sum` stores a 0 only for a member without a score.
     """
     better = min if order == "low" else max
     kept = [
         event
         for index, event in enumerate(events)
         if not any(index in interval for interval in removed)
-        and (rule != "best" or _was_stored(events[: index + 1], better))
+        and _was_stored(rule, events[: index + 1], better)
     ]
     base, plays = _since_last_correction(kept)
     scores = plays if base is None else [base, *plays]
@@ -33,7 +33,11 @@ def _since_last_correction(events):
     return base, plays
 
 
-def _was_stored(events, better):
+def _was_stored(rule, events, better):
     kind, number = events[-1]
-    _, plays = _since_last_correction(events[:-1])
-    return kind != "play" or (number not in plays and better([number, *plays]) == number)
+    base, plays = _since_last_correction(events[:-1])
+    if kind != "play" or rule == "latest":
+        return True
+    if rule == "sum":
+        return number != 0 or (base is None and not plays)
+    return number not in plays and better([number, *plays]) == number

@@ -7,7 +7,7 @@ import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.rules.base import Group, Standing
-from agent.boards.rules.rewind import Interval
+from agent.boards.rules.rewind import Interval, finished_rewinds
 from agent.crdt.total import NEVER_MS
 from agent.entry import Entry
 from agent.replica.corrections import Correct
@@ -50,11 +50,14 @@ class History:
         return next(self._times), self.cells(agent)
 
     def operation(self, start, end, **options):
-        interval = Interval(start[0], start[0], end[0], options.pop("is_open", False))
+        earlier = finished_rewinds(options.pop("agent", self.a).board("b").cells)
+        unapplied_ms = max((each.to_ms for each in earlier if each.from_ms < start[0]), default=0)
+        interval = Interval(start[0], start[0], end[0], options.pop("is_open", False), unapplied_ms)
         return Rewind("b", "all", self.space, interval, {b"m": (start[1], end[1])}, **options)
 
     def rewind(self, start, end=None, agent=None):
-        operation = self.operation(start, end or self.backup(agent), is_open=end is None)
+        options = {"agent": agent or self.a, "is_open": end is None, "is_last": True}
+        operation = self.operation(start, end or self.backup(agent), **options)
         (outcome,) = self.run(operation, agent).counts
         return outcome
 
@@ -83,7 +86,7 @@ def documented_cases():
         "Removal": [("set", None)],
         "Import of 70": [("import", 70)],
     }
-    table = sections(page("docs/guides/corrections.md"), 2)["Rewinds"].partition("| Case")[0]
+    table = sections(page("docs/reference/rewinds.md"), 2)["Scores"]
     for row in rows(table):
         if row[0] == "Before":
             continue
@@ -246,44 +249,53 @@ def test_dry_run_and_rejection_change_nothing():
 def test_key_format_is_frozen():
     assert Interval(1, 2, 3, False).key == b"rewind:1:2:3"
     assert Interval(1, 2, 3, True).key == b"rewind:1:2:3:open"
+    assert Interval(1, 1, 3, True).marker == b"Orewind:1:1:3:open"
+
+
+def check_random_history(rule, order, seed):
+    random, history, backups, ends = Random(seed), History(rule, order), [], []
+    for _ in range(5):
+        for _ in range(random.randrange(3)):
+            agent, number = random.choice(history.agents), random.randrange(20)
+            if random.random() < 0.15:
+                history.do("set", random.choice([None, number]), agent)
+            else:
+                history.do("play", number - 5 * (rule == "sum"), agent)
+            meet(*history.agents)
+        backups.append(history.backup(random.choice(history.agents)))
+        ends.append(len(history.events))
+    removed = []
+    for first, last in random.choice([[(0, 1)], [(1, 3)], [(1, 2), (0, 3)], [(0, 1), (2, 3)]]):
+        agents = random.sample(history.agents, random.randint(1, 2))
+        outcomes = {history.rewind(backups[first], backups[last], agent) for agent in agents}
+        meet(*history.agents)
+        if "overlapping" in outcomes:  # follow the remedy
+            assert (first, "set" in dict(history.events[ends[2] : ends[3]])) == (2, True), seed
+            history.rewind(backups[first := 0], backups[last])
+        removed.append(range(ends[first], ends[last]))
+    expected = expected_score(rule, history.events, removed, order)
+    assert history.merged_score() == expected, (seed, history.events, removed)
 
 
 @pytest.mark.parametrize(
     ("rule", "order"), [("sum", "high"), ("best", "high"), ("best", "low"), ("latest", "high")]
 )
 def test_random_histories_with_two_intervals_equal_the_oracle(rule, order):
-    for seed in [*range(30), 162]:
-        random, history, backups, ends = Random(seed), History(rule, order), [], []
-        for _ in range(5):
-            for _ in range(random.randrange(3)):
-                agent, number = random.choice(history.agents), random.randrange(20)
-                if random.random() < 0.15:
-                    history.do("set", random.choice([None, number]), agent)
-                else:
-                    history.do("play", number - 5 * (rule == "sum"), agent)
-                meet(*history.agents)
-            backups.append(history.backup(random.choice(history.agents)))
-            ends.append(len(history.events))
-        choices = [[(0, 1)], [(1, 3)], [(1, 2), (0, 3)]]
-        if "set" not in dict(history.events[ends[2] : ends[3]]):  # see the next test
-            choices.append([(0, 1), (2, 3)])
-        steps = random.choice(choices)
-        for first, last in steps:
-            for agent in random.sample(history.agents, random.randint(1, 2)):
-                history.rewind(backups[first], backups[last], agent)
-            meet(*history.agents)
-        removed = [range(ends[first], ends[last]) for first, last in steps]
-        expected = expected_score(rule, history.events, removed, order)
-        assert history.merged_score() == expected, (seed, history.events, removed)
+    for seed in [*range(30), 162, 336]:
+        check_random_history(rule, order, seed)
 
 
-def test_undone_correction_returns_to_the_start_even_if_it_superseded_an_earlier_rewind():
-    history = History("sum")
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("is_rewound_first", [False, True])
+def test_undoing_a_correction_never_returns_to_a_rewound_score(rule, is_rewound_first):
+    history = History(rule)
     start, middle = history.bad_hour()
+    if is_rewound_first:
+        assert history.rewind(start, middle) == "rewound"
     history.do("set", 7)
     end = history.backup()
     assert history.rewind(start, middle) == "superseded"
-    history.rewind(middle, end)
-    assert history.merged_score() == 1_042
+    assert history.rewind(middle, end) == "overlapping"
+    assert history.merged_score() == 7
     history.rewind(start, end)
     assert history.merged_score() == 42

@@ -5,13 +5,13 @@ the one that an agent would have written at the end to restore the score of the 
 the two states and not on later entries, so every region writes the same one, and later entries
 count as they do after any correction.
 
-docs/guides/corrections.md has the table of outcomes.
+docs/reference/rewinds.md has the table of outcomes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal, NamedTuple, TypeAlias
 
 from agent.boards.rules.base import ScoringRule, Standing
@@ -44,22 +44,35 @@ class Interval(NamedTuple):
 
     first_ms: `from_ms`, or the start of an earlier rewind that the correction includes.
     is_open: it ends when the rewind runs, so `to_ms` differs between attempts.
+    unapplied_ms: the end of the last earlier rewind that had not finished in the start state, or 0.
     """
 
     first_ms: int
     from_ms: int
     to_ms: int
     is_open: bool
+    unapplied_ms: int = 0
 
     @property
     def key(self) -> bytes:
         """The key of its corrections."""
         return b"rewind:%d:%d:%d" % self[:3] + (b":open" if self.is_open else b"")
 
+    @property
+    def marker(self) -> bytes:
+        """The slot among a board's definition cells that records that the rewind has finished."""
+        return ADJUSTMENT_SLOT + self.key
+
     def repeats(self, other: Interval) -> bool:
         """Whether both are attempts at the same rewind."""
-        is_same_end = other.is_open if self.is_open else self[2:] == other[2:]
+        is_same_end = other.is_open if self.is_open else self[2:4] == other[2:4]
         return self.from_ms == other.from_ms and is_same_end
+
+
+def finished_rewinds(board_slots: Iterable[bytes]) -> list[Interval]:
+    """The rewinds that are recorded among a board's definition cells."""
+    keys = (slot[1:] for slot in board_slots if slot.startswith(ADJUSTMENT_SLOT))
+    return sorted(filter(None, map(_interval_in, keys)))
 
 
 class Plan(NamedTuple):
@@ -82,7 +95,7 @@ def plan(
     """Decide what the rewind does to one member. All cells are of the rule's kinds."""
     slot = OVERLAY_SLOT if isinstance(rule, Register) else ADJUSTMENT_SLOT
     known = adjustment_in(live.get(slot))
-    previous = _interval_of(known)
+    previous = _interval_in(known.key) if known else None
     if known and previous and interval.repeats(previous):
         return _repeat(rule, known, _later_entries(rule, previous.to_ms, end, live), live)
     if not (_includes(live, end) and _includes(end, start)):
@@ -99,6 +112,8 @@ def plan(
         if known.is_correction:
             return "superseded"
         start = {**start, slot: live[slot]}  # a later import replaces the earlier one
+    if start and _hides_earlier_rewind(interval, start.get(slot), end.get(slot)):
+        return "overlapping"
 
     at_ms = max(interval.to_ms, known.at_ms + 1 if known and known.is_correction else 0)
     if isinstance(rule, Register):
@@ -118,8 +133,19 @@ def _includes(later: Cells, earlier: Cells) -> bool:
     return all(slot in later and later[slot] >= value for slot, value in earlier.items())
 
 
-def _interval_of(adjustment: Adjustment | None) -> Interval | None:
-    match = _KEY.fullmatch(adjustment.key) if adjustment else None
+def _hides_earlier_rewind(interval: Interval, at_start: Value | None, at_end: Value | None) -> bool:
+    """Whether the start may have bad entries that only a correction in the interval still cancels.
+
+    A member has one correction, so that one replaced the earlier rewind's, or made it unnecessary.
+    """
+    first, last = adjustment_in(at_start), adjustment_in(at_end)
+    if not (last and last.is_correction) or _order(first) == _order(last):
+        return False
+    return (first.at_ms if first and first.is_correction else 0) < interval.unapplied_ms
+
+
+def _interval_in(key: bytes) -> Interval | None:
+    match = _KEY.fullmatch(key)
     return match and Interval(int(match[1]), int(match[2]), int(match[3]), bool(match[4]))
 
 

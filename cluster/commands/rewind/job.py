@@ -26,6 +26,9 @@ CELL_OVERHEAD_BYTES = 40
 CHANGES_SHOWN = 10
 LAG_WARNING_MS = 10_000
 RESUME = "run the same command again to finish; nothing is rewound twice"
+# By rule, the outcomes of members whose bad score can have kept a later result from being stored:
+# `best` stores only improvements, and `sum` stores an `add` of 0 only for a member without a score.
+MAY_LACK_RESULTS = {"best": ("rewound", "removed", "already_rewound"), "sum": ("removed",)}
 
 Change: TypeAlias = tuple[bytes, list[Cell], list[Cell]]
 """A name, with its cells at the start and at the end."""
@@ -40,11 +43,15 @@ class Batch(NamedTuple):
 
 @dataclass(slots=True)
 class WindowSummary:
-    """The members per outcome in one window, and the largest changes, as the agent reports them."""
+    """The members per outcome in one window, and the largest changes, as the agent reports them.
+
+    may_lack_results: how many members may have had a later result that was never stored.
+    """
 
     window: str
     counts: dict[str, int]
     largest: list[dict[str, Any]]
+    may_lack_results: int
 
 
 @dataclass(slots=True)
@@ -71,71 +78,71 @@ class RewindJob:
 
     api: Api
     board: str
+    rule: str
     start: BackupState
     end: BackupState | None
-
-    @property
-    def _marker(self) -> str:
-        """A member without a score, whose removal records that an open-ended rewind finished.
-
-        Without it, a repeat would also remove the entries accepted since the first run.
-        """
-        return f"tallyring-rewind-{self.start.time_ms}-finished"
 
     def run(self, progress: Progress, *, dry_run: bool) -> Summary:
         """Rewind every open window, or raise CommandError."""
         live = LiveState(self.api, self.board)
         from_ms, to_ms = self.start.time_ms, (self.end or live).time_ms
         summary = Summary(self.board, rfc3339(from_ms), rfc3339(to_ms), dry_run)
-        windows = [each for each in live.windows if was_open(each, from_ms, to_ms)]
-        if self.end is None and self._has_finished(live, windows):
+        # Running it again would also remove the entries accepted since the first run.
+        if self.end is None and any(it.is_open and it.from_ms == from_ms for it in live.rewinds):
             summary.already_finished = True
             return summary
-        for each in windows:
+        for each in live.windows:
+            if not was_open(each, from_ms, to_ms):
+                continue
             window, state = each["window"], "sliding" if is_sliding(each) else each["state"]
             if state == "open" and (done := self._rewind(live, window, progress, dry_run=dry_run)):
                 summary.windows.append(done)
             else:
                 summary.skipped.append(skipped(self.board, window, state))
-        if self.end is None:
-            self._finish(live, summary)
-        return summary
-
-    def _has_finished(self, live: LiveState, windows: list[dict[str, Any]]) -> bool:
-        shard = shard_of(self._marker.encode(), live.shards)
-        stored = (each["window"] for each in windows if not is_sliding(each))
-        return any(live.has(window, self._marker, shard) for window in stored)
-
-    def _finish(self, live: LiveState, summary: Summary) -> None:
-        if live.lag_ms > LAG_WARNING_MS:
+        if self.end is None and live.lag_ms > LAG_WARNING_MS:
             summary.warnings.append(
                 "this agent lags behind another region, and bad entries that it has not received"
                 " remain; once it has caught up, take a backup and rewind again with --to"
             )
-        if summary.windows and not (summary.dry_run or summary.total("behind")):
-            path = f"/v1/boards/{segment(self.board)}/entries/{self._marker}"
-            with_retries(lambda: self.api.send("DELETE", path, None, {"reason": "rewind finished"}))
+        is_incomplete = self.end is None and summary.total("behind")
+        if summary.windows and not (dry_run or is_incomplete):
+            window = summary.windows[-1].window
+            last = self._interval(live, window) | {"members": [], "last": True}
+            with_retries(lambda: self._post(last, window=window, shard=0))
+        return summary
+
+    def _interval(self, live: LiveState, window: str) -> dict[str, Any]:
+        """The fields that all batches of a window share."""
+        start, end = self.start, self.end or live
+        earlier = (each for each in live.rewinds if each.from_ms < start.time_ms)
+        return {
+            "space": start.space(window) or end.space(window),
+            "from_ms": start.time_ms,
+            "to_ms": max(start.time_ms, end.time_ms),
+            "open_ended": self.end is None,
+            "unapplied_ms": max((it.to_ms for it in earlier if it not in start.rewinds), default=0),
+        }
+
+    def _post(self, batch: dict[str, Any], **query: Any) -> dict[str, Any]:
+        path = f"/v1/boards/{segment(self.board)}/rewind"
+        return self.api.send("POST", path, msgspec.to_builtins(batch), query)
 
     def _rewind(
         self, live: LiveState, window: str, progress: Progress, *, dry_run: bool
     ) -> WindowSummary | None:
         """Rewind one window; None if it closed meanwhile."""
-        end = self.end or live
-        space = self.start.space(window) or end.space(window)
-        interval = {"space": space, "from_ms": self.start.time_ms, "open_ended": self.end is None}
-        interval["to_ms"] = max(self.start.time_ms, end.time_ms)
+        interval = self._interval(live, window)
+        query = {"window": window, "dry_run": "true" if dry_run else None}
 
         def send(batch: Batch) -> dict[str, Any]:
             members = [
                 {"member": name.decode(), "start": earlier, "end": later}
                 for name, earlier, later in batch.changes
             ]
-            query = {"window": window, "shard": batch.shard, "dry_run": "true" if dry_run else None}
-            body = msgspec.to_builtins(interval | {"members": members})
-            return self.api.send("POST", f"/v1/boards/{segment(self.board)}/rewind", body, query)
+            return self._post(interval | {"members": members}, shard=batch.shard, **query)
 
         stage = f"{'Comparing' if dry_run else 'Rewinding'} {window}"
-        changes = self._changes(end, window, stage, progress)
+        changes = self._changes(self.end or live, window, stage, progress)
         counts, largest, positions = Counter[str](), list[dict[str, Any]](), dict[int, str]()
         try:
             for batch, response in pipelined(_batches(changes, live.shards), send):
@@ -149,7 +156,8 @@ class RewindJob:
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
         if not dry_run:
             wait_for_ranks(self.api, self.board, window, positions.values())
-        return WindowSummary(window, dict(counts), largest)
+        outcomes = MAY_LACK_RESULTS.get(self.rule, ()) if self.end else ()
+        return WindowSummary(window, dict(counts), largest, sum(counts[each] for each in outcomes))
 
     def _changes(
         self, end: BackupState | LiveState, window: str, stage: str, progress: Progress

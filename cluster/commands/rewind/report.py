@@ -15,12 +15,17 @@ LABELS = {
     "superseded": "with a later score or correction, which stays",
     "erased": "skipped: erased",
     "behind": "NOT rewound: the agent or --to lacks earlier data",
-    "overlapping": "NOT rewound: changed by another rewind",
+    "overlapping": "NOT rewound: the result could include what another rewind removed",
 }
 RESEND = {
     "sum": "send them again with new idempotency keys; the old keys still count as used",
-    "best": "send them again without `at`, and also later results that a bad score outranked",
+    "best": "send them again without `at`",
     "latest": "send each member's last one again without `at`, unless it has a later score",
+}
+NEVER_STORED = {
+    "sum": "may have had a later `add` of 0, which was not stored; send it again to list them",
+    "best": "may have had a later result that the bad score outranked, which was not stored;"
+    " send their results since --to again without `at`",
 }
 
 
@@ -34,6 +39,9 @@ def report(summary: Summary, definition: dict[str, Any]) -> str:
     lines = [f"{summary.board}: from {summary.start} to {summary.end}"]
     for window in summary.windows:
         lines += _window_lines(window, dry_run=summary.dry_run)
+        if window.may_lack_results:
+            members = plural(window.may_lack_results, "member")
+            lines.append(f"  {members} {NEVER_STORED[definition['rule']]}")
     lines += [
         f"{each.window}: NOT rewound ({each.reason}): {each.remedy}" for each in summary.skipped
     ]

@@ -27,7 +27,7 @@ REMEDIES = {
     "behind": "wait until this agent has caught up and repeat the command, or use two backups of"
     " this agent",
     "overlapping": "unless the other rewind already includes this one, rewind one interval that"
-    " covers both",
+    " covers both, or set those scores",
 }
 
 
@@ -52,7 +52,7 @@ def run_rewind(
         first = backups.open("--from", start)
         last = None if end is None else backups.open("--to", end)
         _check_backups(shown, live, first, last)
-        job = RewindJob(api, board, first, last)
+        job = RewindJob(api, board, definition["rule"], first, last)
         if not (dry_run or yes) and is_interactive(api.as_json):
             planned = _run(job, dry_run=True)
             if not planned.already_finished:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from heapq import merge
@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agent.boards.catalog import Catalog
+from agent.boards.rules.rewind import Interval, finished_rewinds
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import NotFound
@@ -35,15 +36,23 @@ Member: TypeAlias = tuple[bytes, list[Cell]]
 
 
 class BackupState:
-    """One board in a backup of all shards. `stack` deletes the unpacked copies."""
+    """One board in a backup of all shards. `stack` deletes the unpacked copies.
+
+    rewinds: those that had finished when every shard was copied.
+    """
 
     def __init__(self, stack: ExitStack, path: Path, board: str, progress: Progress) -> None:
         shards = _open_shards(stack, path, progress)
         self.ring = ring_name(shards[0][0].ring)
         self.time_ms = min(backup.taken_ms for backup, _ in shards)
         self._tables = [tables for _, tables in shards]
-        known = Catalog().with_rows(self._tables[0].rows_in(BOARDS_SPACE)).find(board)
-        self.board = known if known and known.definition else None
+        boards = [
+            Catalog().with_rows(each.rows_in(BOARDS_SPACE)).find(board) for each in self._tables
+        ]
+        self.board = boards[0] if boards[0] and boards[0].definition else None
+        self.rewinds = finished_rewinds(
+            set.intersection(*(set(each.cells if each else ()) for each in boards))
+        )
 
     def space(self, window: str) -> bytes | None:
         """Where a window was stored; None if the board or window did not exist yet."""
@@ -101,6 +110,7 @@ class LiveState:
 
     windows: as the API lists them.
     backups_url: the agent's `backup.to`; empty if it has none.
+    rewinds: those that have finished.
     lag_ms: the greatest replication lag of the pages so far; infinite if it was unknown.
     """
 
@@ -117,6 +127,10 @@ class LiveState:
         self.backups_url: str = page["backup_to"]
         self.shards: int = page["shards"]
         self.time_ms: int = page["read_ms"]
+        self.rewinds = [
+            Interval(each["from_ms"], each["from_ms"], each["to_ms"], each["open_ended"])
+            for each in page["rewinds"]
+        ]
         self.lag_ms = 0.0
 
     def space(self, window: str) -> bytes:
@@ -127,24 +141,18 @@ class LiveState:
         """A window's members."""
         return merge(*(self._members_of(window, shard) for shard in range(self.shards)))
 
-    def has(self, window: str, name: str, shard: int) -> bool:
-        """Whether a name has cells in a window, even without a score."""
-        return any(each == name.encode() for each, _ in self._decode(window, shard, name[:-1])[0])
-
     def _members_of(self, window: str, shard: int) -> Iterator[Member]:
-        members, cursor = self._decode(window, shard, None)
-        while cursor is not None:
-            yield from members
-            members, cursor = self._decode(window, shard, cursor)
-
-    def _decode(
-        self, window: str, shard: int, cursor: str | None
-    ) -> tuple[Sequence[Member], str | None]:
-        page = self._page(window, shard, cursor)
-        self.lag_ms = max(self.lag_ms, inf if page["max_lag_ms"] is None else page["max_lag_ms"])
-        cells = msgspec.convert([each["cells"] for each in page["members"]], list[list[Cell]])
-        names = (each["member"].encode() for each in page["members"])
-        return [*zip(names, cells, strict=True)], page["next"]
+        cursor = None
+        while True:
+            page = self._page(window, shard, cursor)
+            lag_ms = page["max_lag_ms"]
+            self.lag_ms = max(self.lag_ms, inf if lag_ms is None else lag_ms)
+            cells = msgspec.convert([each["cells"] for each in page["members"]], list[list[Cell]])
+            yield from zip(
+                (each["member"].encode() for each in page["members"]), cells, strict=True
+            )
+            if (cursor := page["next"]) is None:
+                return
 
     def _page(self, window: str, shard: int, cursor: str | None = None) -> dict[str, Any]:
         return with_retries(partial(self._get, window=window, shard=shard, cursor=cursor))

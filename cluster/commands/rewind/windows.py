@@ -70,6 +70,9 @@ def skipped(board: str, window: str, state: str) -> Skipped:
     """Explain a window that is `sliding`, or whose state is not `open`."""
     if state == "sliding":
         return Skipped(window, state, SLIDING_REMEDY)
-    command = f"tallyring certify {board} {shlex.quote(window)} --revise"
-    remedy = f"ban the affected members; to leave them out of final standings, then run: {command}"
+    where = f"{board} {shlex.quote(window)}"
+    remedy = (
+        f"for each affected member, run: tallyring disqualify {where} MEMBER --reason TEXT;"
+        f" then run: tallyring certify {where} --revise"
+    )
     return Skipped(window, state if state == "certified" else "closed", remedy)

@@ -1,6 +1,10 @@
 """`tallyring board rewind` with backup files, against an agent with one shard and with two."""
 
+import asyncio
 import json
+import os
+import signal
+import sys
 from itertools import count
 
 import aiohttp
@@ -10,7 +14,7 @@ import pytest_asyncio
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import write_backup
-from cluster.commands.api import Api
+from cluster.commands.rewind.job import RewindJob
 from cluster.commands.terminal import CommandError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
@@ -18,6 +22,24 @@ from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 DAY = "day:2026-11-30"
+KILLED_AFTER_TWO_BATCHES = """
+import itertools, os, signal
+from cluster.cli import main
+from cluster.commands.api import Api
+from cluster.commands.rewind import job
+from cluster.commands.transfer import sending
+
+job.REWIND_MEMBERS_MAX, sending.IN_FLIGHT, send, batches = 5, 1, Api.send, itertools.count(1)
+
+def send_and_die(api, method, *arguments):
+    response = send(api, method, *arguments)
+    if method == "POST" and next(batches) == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return response
+
+Api.send = send_and_die
+main()
+"""
 
 
 class Game(Regions):
@@ -103,30 +125,38 @@ async def test_earlier_score_returns_with_its_data_and_in_its_group(game, rule):
     end = await game.backup()
     await game.play(rule, {"bob": 950}, "score")
 
+    text = await game.cli.says("board", "rewind", rule, "--from", start, "--to", end, "--dry-run")
+    assert ("2 members may have had a later result" in text) == (rule == "best")
     summary = await game.rewind(rule, start, "--to", end)
+    assert summary["windows"][0]["may_lack_results"] == (2 if rule == "best" else 0)
     assert counts(summary) == {"rewound": 1, "removed": 1, "superseded": 1}
     page = await game.page_of("a", rule, group="clan:blue")
     shown = [(each["member"], each["score"], each["data"]) for each in page["entries"]]
     assert shown == [("bob", 950, None), ("ann", 4.2, "lap")]
 
 
-async def test_interrupted_open_ended_rewind_resumes_and_then_stays_finished(game, monkeypatch):
+async def test_killed_open_ended_rewind_resumes_and_then_stays_finished(
+    game, monkeypatch, tmp_path
+):
     expected = {f"m{number}": number for number in range(40)}
     await game.define("gold", rule="sum")
     await game.play("gold", expected)
     start = await game.backup()
     await game.play("gold", dict.fromkeys([*expected, "bot"], 1_000))
-    send, calls = Api.send, count(1)
 
-    def fail_after_two_batches(api, method, *arguments):
-        if method == "POST" and next(calls) > 2:
-            raise CommandError("interrupted", document={"code": "internal"})
-        return send(api, method, *arguments)
+    def reject(*_, **__):
+        raise CommandError("interrupted", document={"code": "internal"})
 
-    monkeypatch.setattr("cluster.commands.rewind.job.REWIND_MEMBERS_MAX", 5)
-    monkeypatch.setattr(Api, "send", fail_after_two_batches)
-    assert "run the same command again" in await game.refusal("gold", start)
-    monkeypatch.setattr(Api, "send", send)
+    with monkeypatch.context() as patch:
+        patch.setattr(RewindJob, "_post", reject)
+        assert "run the same command again" in await game.refusal("gold", start)
+    command = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-c", KILLED_AFTER_TWO_BATCHES, "board", "rewind", "gold", "--yes"),
+        *("--from", start, "--url", game.ring["a"].url),
+        env=os.environ | {"TMPDIR": str(tmp_path)},
+    )
+    assert await command.wait() == -signal.SIGKILL
+    assert [*tmp_path.glob("*/*")] == []  # no copy of a database is left
     await game.advance()
     resumed = counts(await game.rewind("gold", start))
     assert (resumed["already_rewound"], sum(resumed.values())) == (10, 41)
@@ -156,6 +186,27 @@ async def test_members_that_cannot_be_rewound_fail_the_command(game):
     line = ("board", "rewind", "twice", "--from", backups[0], "--to", backups[1], "--json")
     result = await game.cli.call(*line)
     assert (result.exit_code, counts(json.loads(result.stdout)["error"])) == (1, {"overlapping": 1})
+
+
+@pytest.mark.parametrize("is_in_start", [False, True])
+async def test_correction_is_undone_only_if_the_start_includes_earlier_rewinds(game, is_in_start):
+    await game.define(board := f"undo-{is_in_start:d}", rule="sum")
+    await game.play(board, {"ann": 42, "bob": 7})
+    first = await game.backup()
+    await game.play(board, {"ann": 1_000})
+    start = await game.backup()
+    await game.rewind(board, first, "--to", start)
+    if is_in_start:
+        start = await game.backup()
+    for member in ("ann", "bob"):
+        await game.send(
+            "a", "PUT", path("boards", board, "entries", member), {"score": 1, "reason": "test"}
+        )
+    result = await game.cli.call("board", "rewind", board, "--from", start)
+    assert result.exit_code == (0 if is_in_start else 1)
+    await game.holds(
+        {board: {"all": {"ann": 42, "bob": 7} if is_in_start else {"ann": 1, "bob": 1}}}
+    )
 
 
 async def test_unusable_boards_and_backups_are_rejected(game, tmp_path):
@@ -211,5 +262,6 @@ async def test_closed_window_is_named_and_unchanged(game):
     summary = await game.rewind("hourly", start, "--to", end)
     ((window, remedy),) = [(each["window"], each["remedy"]) for each in summary["skipped"]]
     assert window == hour
+    assert f"tallyring disqualify hourly {hour} MEMBER" in remedy
     assert f"tallyring certify hourly {hour} --revise" in remedy
     await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042}}})
