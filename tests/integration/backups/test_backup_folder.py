@@ -7,6 +7,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -118,7 +119,7 @@ def test_no_single_sync_or_deletion_is_large(machine, monkeypatch):
     synced, steps, unlink = Counter(), [], os.unlink
 
     def sync(handle):
-        name, size = os.readlink(f"/proc/self/fd/{handle}"), os.fstat(handle).st_size
+        name, size = Path(f"/proc/self/fd/{handle}").readlink(), os.fstat(handle).st_size
         steps.append(size - synced[name])
         synced[name] = size
 

@@ -15,7 +15,7 @@ import pytest
 from redis.asyncio import Redis
 
 from agent.backups.bucket import PART_BYTES, Bucket
-from agent.backups.catalog import complete_backups
+from agent.backups.catalog import complete_backups, finished_parts
 from agent.errors import StoreError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -27,15 +27,15 @@ from tests.integration.fixtures.local_ring_rig import (
     all_met,
     define,
     member_of,
-    members,
     metric,
     ring_of,
     scores,
     show,
 )
 from tests.integration.fixtures.projection_rig import valkey
+from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3, s3_environment  # noqa: F401
-from tests.integration.fixtures.sharded_finals_rig import ranked, running_finals
+from tests.integration.shards.test_several_machines import BOARD, divided_regions
 from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
 
@@ -53,12 +53,16 @@ async def running(*names, backup=None, **options):
         yield ring, session
 
 
-async def back_up_once(ring, session, name, url):
-    """Restart an agent with backups enabled, and return the time of its first one."""
+async def enable_backups(ring, name, url):
     await ring.stop(name)
     ring.change(name, "backup", "to", url)
     ring.change(name, "backup", "every", "14d")
     await ring.start(name)
+
+
+async def back_up_once(ring, session, name, url):
+    """Restart an agent with backups enabled, and return the time of its first one."""
+    await enable_backups(ring, name, url)
 
     async def taken_at():
         return (await ring_of(session, ring[name]))["backup"]["taken_at"]
@@ -86,35 +90,45 @@ async def run(script, folder):
             assert await shell.wait() == 0, line
 
 
-async def test_a_sharded_region_is_restored_from_s3_into_an_empty_machine(s3):  # noqa: F811
+async def test_a_region_on_two_machines_is_restored_from_s3(s3, tmp_path):  # noqa: F811
     url, cli = f"{s3}/sharded", Cli()
-    points = {name: 10 + n for n, name in enumerate(members(0, 3) + members(1, 3))}
-    async with running_finals(("eu",), shards=2) as finals:
-        ring, agent = finals.ring, finals.ring["eu"]
-        await finals.board("cup")
-        await finals.play("eu", "cup", points)
-        day = await finals.next_day()
-        digest = await finals.assert_whole("eu", "cup", day, ranked(points))
-        taken_at = await back_up_once(ring, finals.session, "eu", url)
-        (listed,) = (await cli.answers("backups", "list", url))["backups"]
-        assert (listed["taken_at"], listed["shards"]) == (taken_at, 2)
-        assert "Last good backup of eu: " in (await Cli(agent).call("status")).output
-        assert "stop it first" in await cli.fails(
-            "restore", url, "latest", "--config", agent.config
-        )
+    final = f"{BOARD}/windows/day:{at()[:10]}/final"
+    async with divided_regions(tmp_path, "eu") as machines:
+        ring = machines.ring
+        await machines.play_a_day()
+        _, standings = await machines.ask("eu-1", "GET", final)
+        entries = [{"member": each["member"], "add": 7} for each in standings["entries"]]
+        await machines.succeeds("eu-1", "POST", f"{BOARD}/entries", {"entries": entries})
 
-        ring.kill("eu")
-        await asyncio.to_thread(agent.end_valkey)
-        shutil.rmtree(agent.data_dir)
-        ring.change("eu", "backup", "to", "")
-        real = {"s3://bucket/prefix": url, "eu.toml": agent.config}
-        for heading in ("List and verify", "Restore"):
-            (script,) = scripts("backups", heading, real)
-            await run(script, ring.folder)
-        await finals.start("eu")
-        assert await finals.assert_whole("eu", "cup", day, ranked(points)) == digest
-        shown = await finals.page_of("eu", "cup", window="all")
-        assert {row["member"]: row["score"] for row in shown["entries"]} == points
+        await enable_backups(ring, "eu-2", url)
+        await eventually(lambda: finished_parts(Bucket(url).objects()), poll_s=0.1)
+        assert await cli.answers("backups", "list", url) == {"backups": []}
+        async with aiohttp.ClientSession() as session:
+            taken_at = await back_up_once(ring, session, "eu-1", url)
+        (listed,) = (await cli.answers("backups", "list", url))["backups"]
+        assert (listed["taken_at"], listed["shards"], len(listed["agents"])) == (taken_at, 2, 2)
+        assert "Last good backup of eu-1: " in (await Cli(ring["eu-1"]).call("status")).output
+        restore = ("restore", url, "latest", "--config", ring["eu-1"].config)
+        assert "stop it first" in await cli.fails(*restore)
+
+        for name, agent in ring.agents.items():
+            ring.kill(name)
+            shutil.rmtree(agent.data_dir)
+            ring.change(name, "backup", "to", "")
+        async with Redis.from_url(agent.redis_url) as client:
+            await client.flushall()
+        for agent in ring.agents.values():
+            real = {"s3://bucket/prefix": url, "eu.toml": agent.config}
+            for heading in ("List and verify", "Restore"):
+                (script,) = scripts("backups", heading, real)
+                await run(script, ring.folder)
+        await machines.start(*ring.agents)
+        await machines.set_clocks()
+        kept = {field: standings[field] for field in ("certificate", "entries")}
+        await machines.succeeds("eu-2", "GET", final, **kept)
+        await machines.succeeds("eu-2", "GET", f"{BOARD}/entries", total=len(entries))
+        _, shown = await machines.ask("eu-2", "GET", f"{BOARD}/entries")
+        assert {row["score"] for row in shown["entries"]} == {7}
 
 
 def test_s3_transfers_an_object_of_several_parts(s3, tmp_path):  # noqa: F811

@@ -1,4 +1,7 @@
-"""A bad deploy, a rewind during a partition, and then the loss of every disk, on three regions."""
+"""A bad deploy, a rewind during a partition, and then the loss of every disk, in three regions.
+
+Each region has two shards.
+"""
 
 import asyncio
 import shlex
@@ -8,7 +11,7 @@ from collections import Counter, defaultdict
 import aiohttp
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import complete_backups
+from agent.backups.catalog import complete_backups, read_manifest
 from agent.entry import rfc3339
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -22,6 +25,7 @@ from tests.waiting import eventually
 # Backups follow the real clock, so the manual clock of the boards must be ahead of it.
 DAY = "2090-01-01"
 HOUR = f"hour:{DAY}T12"
+ERASED = "eve-to-be-erased"
 
 
 async def next_backups(regions, url):
@@ -37,6 +41,22 @@ async def next_backups(regions, url):
 
     await eventually(finished, 40, poll_s=0.3)
     return await finished()
+
+
+def stored_list(url, backup):
+    """The key of a backup's only list of final standings, and whether it has the erased name."""
+    bucket, part = Bucket(url), backup.parts[0]
+    (key,) = map(part.list_key, read_manifest(bucket, part).lists)
+    return key, ERASED.encode() in b"".join(bucket.read(key))
+
+
+async def erase(regions):
+    await regions.send("a", "DELETE", path("members", ERASED))
+
+    async def is_purged():
+        return (await regions.send("a", "GET", path("members", ERASED)))["purged"]
+
+    await eventually(is_purged, 60, poll_s=0.2)
 
 
 async def final_standings(regions, name):
@@ -62,13 +82,14 @@ async def play_the_day(regions, url):
     await regions.define("cup", rule="sum", windows=[{"name": "hour", "grace": "1m"}])
     await regions.write("b", "cup", member="ann", add=3)
     await regions.write("c", "cup", member="bob", add=5)
+    await regions.write("c", "cup", member=ERASED, add=1)
     await good_result("a", "ann", 42)
     await good_result("c", "bob", 7)
     await settled(ring)
     await regions.set_clock(f"{DAY}T14:00:00Z")
     before = await next_backups(regions, url)
-    final = await final_standings(regions, "a")
-    assert final[1] == [("bob", 5), ("ann", 3)]
+    digest, rows = await final_standings(regions, "a")
+    assert rows == [("bob", 5), ("ann", 3), (ERASED, 1)]
 
     await regions.write("b", "xp", member="ann", add=1_000_000)
     await regions.write("c", "xp", member="bot", add=500)
@@ -92,7 +113,14 @@ async def play_the_day(regions, url):
     assert repeat["windows"][0]["counts"]["already_rewound"] == 2
     await regions.holds({"xp": {"all": dict(totals)}})
 
-    await next_backups(regions, url)
+    await erase(regions)
+    last = await next_backups(regions, url)
+    (old_key, was_named), (key, is_named) = (stored_list(url, each["a"]) for each in (after, last))
+    assert (was_named, is_named) == (True, False)
+    assert Bucket(url).objects(key.rpartition("/")[0]).keys() == {old_key, key}
+    final = await final_standings(regions, "a")
+    assert (final[0], final[1][:2]) == (digest, rows[:2])
+
     for name in REGIONS:
         await regions.kill(name)
         regions.lose_disk(name)
@@ -108,6 +136,7 @@ async def play_the_day(regions, url):
 async def test_totals_and_final_standings_survive_a_bad_day(tmp_path):
     with s3_server(tmp_path) as url:
         settings = SETTINGS | {"backup": {"to": url, "every": "5s"}}
+        settings["ring"] = SETTINGS["ring"] | {"shards": 2}
         async with (
             aiohttp.ClientSession() as session,
             LocalRing(REGIONS, links=True, settings=settings) as ring,
