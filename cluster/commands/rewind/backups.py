@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import tempfile
 from contextlib import ExitStack
@@ -35,7 +36,7 @@ class Backups:
         """Open the value of `--from` or `--to`."""
         try:
             with file_errors(), progress_bar() as progress:
-                if Path(text).exists() or Path(f"{text}.0").exists():
+                if any(map(os.path.isfile, (text, f"{text}.0"))):
                     return BackupState(self.stack, Path(text), self.board, progress)
                 at_ms = _parse_time(option, text)
                 if not self.url:

@@ -219,7 +219,8 @@ async def test_unusable_boards_and_backups_are_rejected(game, tmp_path):
     assert "rule 'mean'" in await game.refusal("mean", start)
     assert "tallyring retract" in await game.refusal("kept", start)
     assert "built in" in await game.refusal("counters", start)
-    assert "neither a file nor a time" in await game.refusal("cup", tmp_path / "missing")
+    for text in (tmp_path / "missing", tmp_path, "", "x" * 300):
+        assert "neither a file nor a time" in await game.refusal("cup", text)
     assert "no backup.to" in await game.refusal("cup", at())
     assert "no complete backup" in await game.refusal("cup", at(), "--backups", tmp_path)
     assert "neither a backup" in await game.refusal("cup", tmp_path / "text")
