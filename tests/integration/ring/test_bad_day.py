@@ -91,7 +91,8 @@ async def play_the_day(regions, url):
     digest, rows = await final_standings(regions, "a")
     assert rows == [("bob", 5), ("ann", 3), (ERASED, 1)]
 
-    await regions.write("b", "xp", member="ann", add=1_000_000)
+    await regions.write("b", "xp", member="ann", add=999_995)
+    await regions.write("a", "xp", member="ann", add=5)  # good, and resent after the rewind
     await regions.write("c", "xp", member="bot", add=500)
     after = await next_backups(regions, url)
 
@@ -109,6 +110,7 @@ async def play_the_day(regions, url):
         for name in ("a", "c"):
             await Cli(ring[name]).says(*arguments(command, name))
         await good_result("c", "ann", 100)
+        await good_result("a", "ann", 5)
     repeat = await Cli(ring["b"]).answers(*arguments(command, "b"))
     assert repeat["windows"][0]["counts"]["already_rewound"] == 2
     await regions.holds({"xp": {"all": dict(totals)}})
