@@ -6,7 +6,6 @@ A snapshot is a backup (agent/store/archive.py) that is made for new agents, whi
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import shutil
 from collections.abc import Callable
@@ -30,8 +29,6 @@ FOLDER = "snapshots"
 KEPT_S = 600.0  # a snapshot is offered for so long, and kept for so long after it was last read
 READING_S = 30.0  # since a part was read: its reader is still there
 RETRY_S = 30.0  # after one could not be made
-STALLED_S = 300.0  # without progress, before new agents are told to use another seed
-CHECK_BYTES_PER_S_MIN = 10_000_000  # the integrity check reports no progress, so it gets extra time
 ROOM_FACTOR = 2  # an uncompressed copy is there for a moment as well
 
 
@@ -76,7 +73,7 @@ class SnapshotServer:
         )
         self._stopping = False
         self._made = 0
-        self._stalls_at_s = math.inf  # on the event loop's clock; moved by the writing thread
+        self._steps = 0  # of all snapshots so far: new agents see progress by it
 
     async def run(self) -> None:
         """Make and remove snapshots until cancelled."""
@@ -93,7 +90,7 @@ class SnapshotServer:
         try:
             await self._make()
         finally:
-            self._is_wanted, self._stalls_at_s = False, math.inf
+            self._is_wanted = False
         return KEPT_S / 10
 
     async def offer(self, call: Call) -> bytes:
@@ -101,7 +98,7 @@ class SnapshotServer:
 
         Raises:
             ExchangeRefused: malformed.
-            Unavailable: (`busy`) no snapshot can be made, or making it has stalled.
+            Unavailable: (`busy`) no snapshot can be made.
         """
         self._peers.check_joined()
         want, has = array(tuple(call.body), "snapshot", 2)
@@ -113,6 +110,7 @@ class SnapshotServer:
             snapshot = self._current(has)
             if snapshot is None:
                 self._want()
+                size = self._steps
             else:
                 id_, size = snapshot.id, snapshot.size
         vv = {} if want else state.vv
@@ -166,15 +164,12 @@ class SnapshotServer:
     def _want(self) -> None:
         if self._loop.error:
             raise Unavailable("busy", f"cannot create a snapshot: {self._loop.error}")
-        if asyncio.get_running_loop().time() > self._stalls_at_s:
-            raise Unavailable("busy", "cannot create a snapshot: it has stopped making progress")
         self._is_wanted = True
         self._loop.wake()
 
     async def _make(self) -> None:
         loop = asyncio.get_running_loop()
-        self._stalls_at_s = loop.time() + STALLED_S
-        making = loop.run_in_executor(None, self._write, loop.time)
+        making = loop.run_in_executor(None, self._write)
         try:
             path, id_, size = await asyncio.shield(making)
         except asyncio.CancelledError:
@@ -187,20 +182,19 @@ class SnapshotServer:
             await asyncio.to_thread(former.path.unlink, missing_ok=True)
         logger.info("snapshot_made", bytes=size, cells=self._peers.queue.cells)
 
-    def _write(self, now_s: Callable[[], float]) -> tuple[Path, bytes, int]:
+    def _write(self) -> tuple[Path, bytes, int]:
         """Write a snapshot, on a thread; the one before is kept until it is complete."""
         self._folder.mkdir(exist_ok=True)
         self._made += 1
         path = self._folder / f"snapshot-{self._made}"
-        database_bytes = self._database.stat().st_size
-        needed = ROOM_FACTOR * database_bytes + self._room
+        needed = ROOM_FACTOR * self._database.stat().st_size + self._room
         if shutil.disk_usage(self._folder).free < needed:
             raise StoreError(f"{needed} bytes of free disk space are required")
 
         def progress(_stage: str, _done: int, _total: int) -> None:
             if self._stopping:
                 raise StoreError("the agent is stopping")
-            self._stalls_at_s = now_s() + STALLED_S + database_bytes / CHECK_BYTES_PER_S_MIN
+            self._steps += 1
 
         write_backup(
             self._database,

@@ -216,7 +216,8 @@ class Offer:
     """How much a seed has, and its snapshot if one is made.
 
     id: of the snapshot; empty while there is none.
-    size: of the snapshot, in bytes.
+    size: of the snapshot, in bytes. Until it exists, a number that changes with each step of its
+        creation; older agents send 0.
     """
 
     sender: Sender

@@ -32,6 +32,8 @@ logger = structlog.get_logger()
 
 PART, NOTE = "bootstrap.part", "bootstrap.json"
 PATIENCE_S = 20.0  # without one byte of progress, before a seed is given up
+STALLED_S = 300.0  # without a step in creating the snapshot, before a seed is given up
+CELLS_PER_S_MIN = 10_000  # adds time for the integrity check and older seeds, which report no steps
 ASK_AGAIN_S = 0.25
 PART_BYTES_MIN = 16 * 1024  # on a link where larger ones do not arrive in time
 TOLD_EVERY_S = 2.0
@@ -160,13 +162,13 @@ async def _fetched(
 ) -> bool:
     """Fetch a seed's snapshot from the first missing byte; returns whether it is complete.
 
-    Creating the snapshot has no time limit: a seed that stops making progress responds `busy`.
+    Creating the snapshot has no time limit while the seed reports progress.
     """
     loop = asyncio.get_running_loop()
     began_s, began_at = loop.time(), fetching.done
-    last_s = told_s = began_s
+    last_s = told_s = stepped_s = began_s
     largest = length = max(1, min(config.gossip.chunk_bytes_max, PART_BYTES_MAX))
-    size = cells = 0
+    size = cells = steps = 0
     first_boot = None
     tell("waiting for a seed to create a snapshot")
     while True:
@@ -177,6 +179,11 @@ async def _fetched(
                 if not offer.id:
                     if offer.sender.boot == first_boot:  # a seed in a crash loop never finishes
                         last_s = loop.time()
+                        if offer.size != steps:
+                            steps, stepped_s = offer.size, last_s
+                    if loop.time() - stepped_s > STALLED_S + offer.cells / CELLS_PER_S_MIN:
+                        logger.warning("snapshot_not_fetched", seed=link.url, error="no progress")
+                        return False
                     await asyncio.sleep(ASK_AGAIN_S)
                     continue
                 await asyncio.to_thread(fetching.begin, offer.id, link.url)
@@ -190,7 +197,8 @@ async def _fetched(
             size, data = unpack_part(frame)
             await asyncio.to_thread(fetching.append, data)
             if data:
-                last_s, length = loop.time(), min(2 * length, largest)
+                last_s = stepped_s = loop.time()
+                length = min(2 * length, largest)
         except (ExchangeRefused, OSError) as error:
             if loop.time() - last_s > PATIENCE_S or _for_good(error):
                 logger.warning("snapshot_not_fetched", seed=link.url, error=str(error))

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.errors import ExchangeRefused, Unavailable
+from agent.errors import ExchangeRefused
 from agent.gossip import snapshots
 from agent.gossip.frame import Call, Frame, Kind, frame
 from agent.gossip.peer_connection import PeerConnection
@@ -50,10 +50,7 @@ class SlowSeed:
         elif self.calls > STEPS:
             self.finish.set()
         respond = self.server.offer if kind == Kind.SNAPSHOT else self.server.part
-        try:
-            payload = await respond(Call(kind, "test", 1, SimpleNamespace(agent="z"), body))
-        except Unavailable as error:
-            raise ExchangeRefused(error.code, str(error)) from error
+        payload = await respond(Call(kind, "test", 1, SimpleNamespace(agent="z"), body))
         head, payload = frame(payload)
         return Frame(head, b"", payload)
 
@@ -81,7 +78,8 @@ async def test_snapshot_that_takes_an_hour_is_fetched(tmp_path, monkeypatch, los
 
 
 async def test_stalled_snapshot_is_abandoned(tmp_path, monkeypatch):
+    """An older seed responds in the same way: with no snapshot and a size of 0."""
     seed = SlowSeed(monkeypatch, progresses=False, lost_call=None)
     async with joining(seed, tmp_path) as is_fetched:
         assert not is_fetched
-        assert snapshots.STALLED_S / STEP_S < seed.calls < STEPS
+        assert bootstrap.STALLED_S / STEP_S < seed.calls < STEPS
