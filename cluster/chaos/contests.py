@@ -30,6 +30,7 @@ OUTAGE_NUMBER = 10 * CONTESTS_MAX  # above the numbers of the contests during th
 LEAD_S = (0.0, 3.0)  # from the definition to the start
 ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that of certification
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
+CHEATER_EVERY = 5  # contests
 SCORE_MAX = 5  # so that members of different shards tie
 READ_S = 0.04
 LAST_READ_S = 10.0  # a timeout of these reads would count as missing final standings
@@ -110,7 +111,8 @@ class Contests:
             *(
                 self._enter(session, contest, f"p{number}-{index}", chance.choice(players), chance)
                 for index in range(chance.choice(MEMBERS))
-            )
+            ),
+            self._cheat(session, contest, number),
         )
         await _sleep_until(contest.window.end_ms)
         self._closed.append(contest)
@@ -126,6 +128,20 @@ class Contests:
         else:
             outcome, _ = await request(session, "DELETE", url)
         contest.ending = "" if outcome is Outcome.REFUSED else ending
+
+    async def _cheat(self, session: aiohttp.ClientSession, contest: Contest, number: int) -> None:
+        """In some contests, enter a member that every region has disqualified."""
+        if number % CHEATER_EVERY:
+            return
+        chance, member = Random(f"{self._seed} cheater {number}"), f"p{number}-99"
+        path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/disqualifications"
+        await _sleep_until(contest.window.start_ms)
+        for urls in self._urls.values():
+            outcome, _ = await request(session, "PUT", f"{urls[0]}{path}/{member}", {})
+            if outcome is not Outcome.OK:
+                return
+        contest.disqualified.add(member)
+        await self._enter(session, contest, member, chance.choice([*self._urls]), chance)
 
     async def _enter(
         self,

@@ -56,6 +56,7 @@ class Contest:
     served: each distinct response, with the agent that returned it first.
     last: each agent's response after convergence; None if it has no final standings.
     lookups: each distinct hash, rank, member, score, total and rewards, with its first agent.
+    disqualified: in every region, before their entry was sent.
     """
 
     spec: BoardSpec
@@ -68,6 +69,7 @@ class Contest:
     reads: int = 0
     has_rewards: bool = False
     lookups: dict[tuple[str, int, str, int, int, str], str] = field(default_factory=dict)
+    disqualified: set[str] = field(default_factory=set)
 
 
 def wrong_finals(contest: Contest, losses: Collection[Loss]) -> Iterator[str]:
@@ -89,6 +91,8 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
     # A reset follows the last response, so only a delayed request can reach the next generation.
     outcomes = (Outcome.INDEFINITE,) if served.generation else (Outcome.OK, Outcome.INDEFINITE)
     allowed = {member for member, entry in contest.entries.items() if entry.outcome in outcomes}
+    if not served.generation:
+        allowed -= contest.disqualified
     if members - allowed:
         yield f"with members that it must not have: {sorted(members - allowed)}"
         return
@@ -133,7 +137,7 @@ def _required(contest: Contest, losses: Collection[Loss]) -> set[str]:
         member
         for member, entry in contest.entries.items()
         if entry.outcome is Outcome.OK and not _lost(losses, contest.spec.name, member)
-    }
+    } - contest.disqualified
 
 
 def _lost(losses: Collection[Loss], board: str, member: str) -> bool:

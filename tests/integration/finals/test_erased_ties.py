@@ -1,4 +1,4 @@
-"""An erasure changes no other member's certified rank: the table in reference/final-standings.md."""
+"""An erasure changes no other member's certified rank."""
 
 import sqlite3
 from contextlib import closing, suppress
