@@ -72,6 +72,7 @@ from agent.store.final_list import Held
 from agent.store.finals import final_in
 from agent.store.pace import ScanTimer, rest_after
 from agent.store.readers import Readers
+from agent.store.repeated_read import RepeatedRead
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -157,6 +158,7 @@ class Certifier:
         self._certificates_read = False
         self._working = asyncio.Lock()  # one window is read at a time, to leave room for writes
         self._finds = ScanTimer(interval_s)  # of all windows
+        self._closed_read = RepeatedRead[set[bytes]](readers)
         self._attend: set[bytes] = set()
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()
@@ -335,14 +337,10 @@ class Certifier:
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
-        elsewhere = self.others.windows()
-
-        def closed_in(snapshot: SqliteSnapshot) -> set[bytes]:
-            here = (group[0] for group in state.marks.grouped(snapshot.spaces()))
-            return closed_windows(elsewhere.union(here), state)
-
         with self._finds.scanning():
-            closed = await self._readers.read(closed_in)
+            closed = await self._closed_read.run(
+                _closed_in, state.updated(times={}), self.others.windows()
+            )
         self._done &= closed
         if not self._certificates_read:
             kinds = [kind_in(state.shard, each) for each in (Kind.CERTIFICATE, Kind.DIGEST)]
@@ -507,6 +505,11 @@ class Certifier:
 
 def _held(space: bytes, certificate: Certificate) -> Held:
     return Held(space, certificate.hash, certificate.members)
+
+
+def _closed_in(snapshot: SqliteSnapshot, state: State, elsewhere: set[bytes]) -> set[bytes]:
+    here = (group[0] for group in state.marks.grouped(snapshot.spaces()))
+    return closed_windows(elsewhere.union(here), state)
 
 
 def _finals_in(spaces: Sequence[bytes], snapshot: SqliteSnapshot) -> list[Final]:

@@ -7,14 +7,16 @@ are found by the scrubber (agent/repair/redis_scrubber.py).
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Mapping
 
+from agent.boards.catalog import BoardWindow
 from agent.projection.expected import read_members
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.group_index import index_keys
 from agent.ranks.keys import POPULATED
+from agent.store.repeated_read import RepeatedRead
 from agent.store.snapshot import SqliteSnapshot
 
 CHECKED_MAX = 32  # checked at a time: one round trip of a millisecond
@@ -25,11 +27,11 @@ class MissingKeys:
     """Checks all windows in turn, from one adopted watermark on."""
 
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
-        self._parts = parts
         self._writer = parts.writer
         self._windows = windows
         self._waiting: list[WindowId] = []
         self._suspects: dict[WindowId, int] = {}
+        self._members_read = RepeatedRead[tuple[int, list[WindowId]]](parts.readers)
 
     async def lost(self) -> list[MaterialisedWindow]:
         """The complete windows that lost a key, among the next ones.
@@ -50,7 +52,7 @@ class MissingKeys:
         metas = dict(zip(setless, await self._writer.client.hashes(setless), strict=True))
         lost: list[MaterialisedWindow] = []
         unindexed = await self._lost_indexes(windows)
-        asked: list[MaterialisedWindow] = []
+        asked: dict[WindowId, BoardWindow] = {}
         for window, has_set, has_meta in zip(windows, existing[::2], existing[1::2], strict=True):
             due_lsn = self._suspects.pop(window.id, None)
             passed = due_lsn is not None and due_lsn <= self._writer.watermark.lsn
@@ -60,12 +62,11 @@ class MissingKeys:
                 lost.append(window)
             elif not has_set and not window.placed.computed:
                 window.shrank = False
-                asked.append(window)
+                asked[window.id] = window.placed
             elif not has_set and window.members != 0:
                 self._windows.mark_outdated(window)
         if asked:
-            read = partial(with_members, windows=asked)
-            found_lsn, having = await self._parts.readers.read(read)
+            found_lsn, having = await self._members_read.run(with_members, asked)
             self._suspects |= dict.fromkeys(having, found_lsn)
         return lost
 
@@ -98,12 +99,12 @@ class MissingKeys:
 
 
 def with_members(
-    snapshot: SqliteSnapshot, windows: list[MaterialisedWindow]
+    snapshot: SqliteSnapshot, windows: Mapping[WindowId, BoardWindow]
 ) -> tuple[int, list[WindowId]]:
     """(the newest lsn, the windows that have a member among their first cells)."""
     having = [
-        window.id
-        for window in windows
-        if read_members(snapshot, window.placed, b"", CELLS_MAX).scores_and_members
+        id_
+        for id_, placed in windows.items()
+        if read_members(snapshot, placed, b"", CELLS_MAX).scores_and_members
     ]
     return snapshot.newest_lsn, having

@@ -276,7 +276,7 @@ class Projector:
         window = None if windows is None else windows.find(id_)
         if windows is None or window is None or window.placed.computed or not self.memory.evicts:
             return False
-        read = partial(with_members, windows=[window])
+        read = partial(with_members, windows={id_: window.placed})
         newest_lsn, having = await self._parts.readers.read(read)
         return bool(having) and newest_lsn <= lsn  # otherwise they may be on their way
 

@@ -46,6 +46,7 @@ from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.pace import Pace, ScanTimer
 from agent.store.readers import Readers
+from agent.store.repeated_read import RepeatedRead
 
 logger = structlog.get_logger()
 Item = TypeVar("Item")
@@ -125,7 +126,7 @@ class Collector:
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._looks = ScanTimer(interval_s)
-        self._look = Look()
+        self._look, self._look_read = Look(), RepeatedRead[Look](readers)
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
@@ -202,17 +203,15 @@ class Collector:
         awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
         heard_ms = 0 if self._queue.is_revising else self._heard.at(state, now_ms)
         with self._looks.scanning():
-            self._look = due = await self._readers.read(
-                lambda snapshot: look(
-                    snapshot,
-                    state,
-                    now_ms,
-                    damaged,
-                    promises=promises,
-                    shared=shared,
-                    awaits_seeds=awaits_seeds,
-                    heard_ms=heard_ms,
-                )
+            self._look = due = await self._look_read.run(
+                look,
+                state.updated(times={}),  # they change with every exchange
+                now_ms,
+                damaged,
+                promises=promises,
+                shared=shared,
+                awaits_seeds=awaits_seeds,
+                heard_ms=heard_ms,
             )
         self._damaged -= due.mended
         self._collecting = list(due.collected)
