@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import structlog
 
-from agent.errors import DamagedCell, ExchangeRefused, TallyringError
+from agent.errors import DamagedCell, ExchangeRefused
 from agent.gossip import schedule, wire
 from agent.gossip.client import Client
 from agent.gossip.frame import Call, Kind, pack_call
@@ -110,13 +110,17 @@ class ExchangeClient:
         ahead, link.ahead = link.ahead, ()
         if not ahead:
             return await self._ask(link, chunks, None)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                asking = tasks.create_task(self._ask(link, chunks, ahead[-1].chunk))
-                await self._merge(link, ahead)
-        except* TallyringError as errors:
-            raise errors.exceptions[0] from None
-        return asking.result()
+        # A TaskGroup would drop a cancellation that coincides with an error.
+        failure, outcome = await asyncio.gather(
+            self._merge(link, ahead),
+            self._ask(link, chunks, ahead[-1].chunk),
+            return_exceptions=True,
+        )
+        if failure is not None:
+            raise failure
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
 
     async def _merge(
         self, link: PeerConnection, merges: Sequence[Merge], waits_for: str = ""

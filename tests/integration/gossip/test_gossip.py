@@ -28,6 +28,7 @@ from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Entry
 from agent.errors import ExchangeRefused, Unavailable
 from agent.gossip import frame, peer_connection, proof, wire
+from agent.gossip.exchange_client import ExchangeClient
 from agent.gossip.frame import Call, Kind
 from agent.gossip.leaving import Leaving
 from agent.gossip.peer_call import CONTENT_TYPE, PATH
@@ -118,6 +119,25 @@ async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     ]
     assert len(found[0]) == 500
     assert found[0] == found[1] == found[2]
+
+
+async def test_cancellation_wins_over_a_request_that_fails_during_a_merge(monkeypatch):
+    """Otherwise the gossip loop retries forever, and the agent never stops."""
+
+    async def fail(*_):
+        exchanging.cancel()
+        raise ExchangeRefused("unreachable", "connection refused")
+
+    async def merge(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(ExchangeClient, "_ask", fail)
+    monkeypatch.setattr(ExchangeClient, "_merge", merge)
+    link = peer_connection.PeerConnection("http://127.0.0.1:1", "b", began=0.0)
+    link.ahead = [Merge("b", Chunk(log=5, start=0, to=0, rows=(), head=False), None)]
+    exchanging = asyncio.create_task(ExchangeClient(None, None, None)._ask_while_merging(link, 1))
+    with pytest.raises(asyncio.CancelledError):
+        await exchanging
 
 
 async def test_a_peer_that_answers_is_reached_while_this_agent_stores_nothing(
