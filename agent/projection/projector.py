@@ -148,6 +148,7 @@ class Projector:
         self._theirs: Watermark | None = None  # the watermark of another agent, while it projects
         self._projected_log: int | None = None  # the log that this process projected last
         self._behind_since_s: float | None = None
+        self._content: tuple[int, State] | None = None  # cell count and state of the last commit
         self.moved = asyncio.Event()  # set when the ranks may have changed; then there is a new one
 
     # --- called by the writer, the API and the scrubber ------------------------------------
@@ -156,7 +157,11 @@ class Projector:
         """Project a commit soon. Called after each commit, on the event loop."""
         if commit.rows:
             self._pace.committed()
-        self.wake()
+        # An idle exchange changes only the times, which the timer publishes.
+        content = commit.cells, commit.state.updated(times={})
+        if content != self._content:
+            self.wake()
+        self._content = content
 
     def wake(self) -> None:
         """Begin the next turn: there was a commit. Call on the event loop."""
