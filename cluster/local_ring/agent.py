@@ -10,8 +10,10 @@ import socket
 import sqlite3
 import sys
 from collections import deque
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, cast
@@ -21,7 +23,7 @@ import aiohttp
 from redis import Redis
 from redis.exceptions import RedisError
 
-from agent.config import load
+from agent.config import Config, load
 from agent.errors import words_of
 from agent.ranks.keys import TAGS
 from agent.shards import config_of
@@ -170,9 +172,14 @@ class LocalAgent:
         return self.urls[0] if self.settings.get("agent", {}).get("run") else self.url
 
     @property
+    def served(self) -> Sequence[int]:
+        """The shards that it runs."""
+        return _config_in(self.config).served
+
+    @property
     def urls(self) -> list[str]:
         """The URLs for clients of all shards that it runs."""
-        return [f"http://127.0.0.1:{self.port + shard}" for shard in load(self.config).served]
+        return [f"http://127.0.0.1:{self.port + shard}" for shard in self.served]
 
     @property
     def proxy(self) -> Proxy | None:
@@ -186,7 +193,7 @@ class LocalAgent:
     @property
     def databases(self) -> list[Path]:
         """Its SQLite files, one for each shard that it runs."""
-        config = load(self.config)
+        config = _config_in(self.config)
         return [config_of(config, shard).agent.data_dir / DATABASE for shard in config.served]
 
     @property
@@ -278,6 +285,17 @@ class LocalAgent:
             folder = cast("dict[str, str]", server.config_get("dir"))["dir"]
             if Path(folder).is_relative_to(self.data_dir.resolve()):
                 server.shutdown(nosave=True)
+
+
+def _config_in(path: Path) -> Config:
+    """Load a configuration, unless its file and variables are unchanged: waits poll it."""
+    variables = [(name, os.environ[name]) for name in os.environ if name.startswith("TALLYRING_")]
+    return _loaded(path, path.read_bytes(), tuple(variables))
+
+
+@lru_cache(64)
+def _loaded(path: Path, _content: bytes, variables: tuple[tuple[str, str], ...]) -> Config:
+    return load(path, dict(variables))
 
 
 def _numbers(database: Path) -> tuple[int, int]:

@@ -12,7 +12,6 @@ from typing import Any
 
 import aiohttp
 
-from agent.config import load
 from cluster.local_ring.ring import LocalRing
 
 
@@ -24,7 +23,7 @@ async def pending_work(
     addresses = [
         address
         for agent in agents
-        for address in zip(load(agent.config).served, agent.urls, agent.databases, strict=True)
+        for address in zip(agent.served, agent.urls, agent.databases, strict=True)
     ]
     shards = [await _read_shard(session, *address) for address in addresses]
     return [
