@@ -7,6 +7,7 @@ import socket
 from collections import defaultdict
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 from agent.store import pace
@@ -25,6 +26,16 @@ settings.load_profile("seeded")
 
 # As in an agent. At the default of 700, garbage collection takes a sixth of test collection.
 gc.set_threshold(50_000)
+
+# In-process agents log every exchange, and the default console renderer is slow.
+structlog.configure(
+    processors=[
+        structlog.processors.add_log_level,
+        structlog.processors.TimeStamper(fmt="iso"),
+        structlog.processors.format_exc_info,
+        structlog.processors.KeyValueRenderer(key_order=["timestamp", "level", "event"]),
+    ]
+)
 
 
 @pytest.hookimpl(trylast=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from itertools import chain, product
+from itertools import product
+from operator import itemgetter
 from random import Random
 
 import pytest
@@ -23,6 +24,11 @@ SCORES: dict[str, Callable[[Random], float]] = {
 Row = tuple[int, int]
 
 
+def ranked(rows):
+    """Sort rows that are in the order of their names; comparing only the scores is faster."""
+    return sorted(rows, key=itemgetter(0))
+
+
 def histogram_of(shards, *, shared):
     positions = sample_positions(len(shards))
     samples = [
@@ -36,12 +42,12 @@ def board(request):
     """The shards when they were sampled; then shards and all rows after some members moved."""
     (scores, moved), drawn = request.param, Random(7)
     rows = [(-int(SCORES[scores](drawn)), name) for name in range(MEMBERS)]
-    sampled = shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
+    sampled = shards = [ranked(rows[at::SHARDS]) for at in range(SHARDS)]
     if moved:
         for name in drawn.sample(range(MEMBERS), moved):
             rows[name] = (-int(SCORES[scores](drawn)), name)
-        shards = [sorted(rows[at::SHARDS]) for at in range(SHARDS)]
-    return scores, sampled, shards, sorted(chain(*shards))
+        shards = [ranked(rows[at::SHARDS]) for at in range(SHARDS)]
+    return scores, sampled, shards, ranked(rows)
 
 
 @pytest.mark.parametrize("shared", [True, False])
