@@ -81,6 +81,11 @@ class Follower:
         """Whether so much waits that a rest could let it drop out of the recent batches."""
         return self._parts.state().lsn - self._writer.watermark.lsn > ROWS_MAX // 8
 
+    @property
+    def is_touch_due(self) -> bool:
+        """Whether the next read of the log renews the watermark, even without changes."""
+        return asyncio.get_running_loop().time() - self._touched_s >= self._parts.touch_s
+
     def doubt(self) -> None:
         """Forget what Redis includes: its watermark is not the expected one."""
         self._doubted = True
@@ -182,7 +187,7 @@ class Follower:
         """Write changes in batches; the last batch moves the watermark."""
         windows = self.windows
         if changes.to == self._writer.watermark.lsn:
-            if asyncio.get_running_loop().time() - self._touched_s >= self._parts.touch_s:
+            if self.is_touch_due:
                 await self._write_last(Change(), changes, as_of)
             # The vector may have grown without a row.
             self._vv, self._head_lsn = changes.vv, changes.to

@@ -157,9 +157,9 @@ class Projector:
         """Project a commit soon. Called after each commit, on the event loop."""
         if commit.rows:
             self._pace.committed()
-        # An idle exchange changes only the times, which the timer publishes.
+        # An idle exchange changes only the times, which are published once per `look_s`.
         content = commit.cells, commit.state.updated(times={})
-        if content != self._content:
+        if content != self._content or (self._follower is not None and self._follower.is_touch_due):
             self.wake()
         self._content = content
 
