@@ -36,7 +36,7 @@ def config_of(config: Config, shard: int) -> Config:
             agent,
             run=str(shard),
             listen=f"{host}:{int(port) + shard}",
-            data_dir=agent.data_dir / f"shard-{shard}-of-{ring.shards}",
+            data_dir=folder_of(agent.data_dir, shard, ring.shards),
         ),
         ring=replace(
             ring,
@@ -46,6 +46,11 @@ def config_of(config: Config, shard: int) -> Config:
             machines=ring.machines or (config.advertise,),
         ),
     )
+
+
+def folder_of(data_dir: Path, shard: int, shards: int) -> Path:
+    """The folder of a shard's files."""
+    return data_dir if shards == 1 else data_dir / f"shard-{shard}-of-{shards}"
 
 
 @lru_cache(1_024)  # several times per call between shards

@@ -22,7 +22,7 @@ from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, PROFILES_SPACE
 from agent.errors import ConfigError, StoreError
-from agent.shards import config_of, shard_of
+from agent.shards import folder_of, shard_of
 from agent.store.archive import Progress, in_silence
 from agent.store.backup import adopt
 from agent.store.final_list import chunk_count, rows_in, unpaced
@@ -60,7 +60,7 @@ def newer_database(config: Config, shard: int, counts: Iterable[int]) -> Path | 
     now, mine = config.ring.shards, database_of(config, shard)
     for shards in (count for count in counts if count != now):
         for other in range(shard % min(now, shards), shards, min(now, shards)):
-            database = database_of(with_shards(config, shards), other)
+            database = folder_of(config.agent.data_dir, other, shards) / DATABASE
             if database.exists() and (not mine.exists() or lacks_writes(mine, database)):
                 return database
     return None
@@ -73,7 +73,7 @@ def with_shards(config: Config, shards: int) -> Config:
 
 def database_of(config: Config, shard: int) -> Path:
     """The path of a shard's database on this machine, which need not exist."""
-    return config_of(config, shard).agent.data_dir / DATABASE
+    return folder_of(config.agent.data_dir, shard, config.ring.shards) / DATABASE
 
 
 def lacks_writes(shard: Path, source: Path) -> bool:

@@ -88,17 +88,19 @@ class Disk(MemoryStore):
         self.last_clean: Image | None = None
         self.problems: list[str] = []
         self._undo: deque[tuple[Image, bool]] = deque(maxlen=UNDO_MAX)
+        self._values: dict[Key, Value] = {}
+        self._values_of: tuple[dict[Key, int], dict[Key, Row]] = {}, {}
 
     # --- images ----------------------------------------------------------------------------
 
     def image(self) -> Image:
         """All that is on this disk."""
         return Image(
-            rows=dict(self._rows),
-            lsns=dict(self._lsns),
-            prints=dict(self._prints),
-            totals=dict(self._totals),
-            state=replace(self._state, times={}),
+            rows=self._rows.copy(),
+            lsns=self._lsns.copy(),
+            prints=self._prints.copy(),
+            totals=self._totals.copy(),
+            state=self._state.updated(times={}),
             clean=self.clean,
             token=self.token,
             lists=dict(self.lists),
@@ -236,15 +238,14 @@ class Disk(MemoryStore):
             lsn = outcome.state.lsn - len(outcome.rows) + number
             if lsn <= newest or self._lsns[row.key] != lsn:
                 self.problems.append(f"I4: {row.key} changed and got lsn {lsn} after {newest}")
-        if sum(key[2][0] == Kind.RECORD for key in self._rows) != self._state.records:
+        if [key[2][0] for key in self._rows].count(Kind.RECORD) != self._state.records:
             self.problems.append("the number of records is not that of the cells")
         self._check_totals(outcome)
 
     def _check_totals(self, outcome: Outcome) -> None:
         slots: dict[MemberKey, dict[bytes, Value]] = {owner: {} for owner in outcome.totals}
-        for _, row in self.rows() if slots else ():
-            if row[:2] in slots:
-                slots[row[:2]][row.slot] = row.value
+        for key in self._keys_of(slots):
+            slots[key[:2]][key[2]] = (self.damaged.get(key) or self._rows[key]).value
         for owner, total in outcome.totals.items():
             wanted = plain.total(slots[owner])
             if total is not None and total.score != wanted:
@@ -322,4 +323,7 @@ class Disk(MemoryStore):
     def values(self) -> dict[Key, Value]:
         """Every cell's value, as it was written."""
         written = self._rows | self.damaged
-        return {key: written[key][3:6] for key in self._lsns}
+        if (self._lsns, written) != self._values_of:  # comparing is much cheaper than slicing
+            self._values_of = self._lsns.copy(), written
+            self._values = {key: written[key][3:6] for key in self._lsns}
+        return self._values.copy()

@@ -149,22 +149,26 @@ class MemoryStore:
         totals = {key: self._totals.get(key) for key in reads.totals}
         # A total that was flushed may be the value of a counter slot, and so is looked up there.
         flushed = totals.keys() - self._changed_totals
-        counters = [key for key in self._rows if key[:2] in flushed and key[2][0] in COUNTER_KINDS]
+        counters = [key for key in self._keys_of(flushed) if key[2][0] in COUNTER_KINDS]
         for key in sorted(counters, key=lambda key: ([*totals].index(key[:2]), key)):
             self._checked(key)
         cells_loaded = {key: self._checked(key) for key in reads.cells}
         found_groups: dict[SlotGroup, tuple[Row, ...]] = dict.fromkeys(reads.groups, ())
         slots: dict[MemberKey, list[bytes]] = {group[:2]: [] for group in found_groups}
-        if slots:
-            for key in self._rows:
-                if key[:2] in slots:
-                    slots[key[:2]].append(key[2])
+        for key in self._keys_of(slots):
+            slots[key[:2]].append(key[2])
         for group in sorted(found_groups):
             of_group = sorted(slot for slot in slots[group[:2]] if slot.startswith(group[2]))
             rows = {(*group[:2], slot): self._checked((*group[:2], slot)) for slot in of_group}
             cells_loaded.update(rows)
             found_groups[group] = tuple([row for row in rows.values() if row is not None])
         return WorkingSet(cells_loaded, totals, groups=found_groups)
+
+    def _keys_of(self, members: Collection[MemberKey]) -> list[Key]:
+        names = {name for _, name in members}
+        return (
+            [key for key in self._rows if key[1] in names and key[:2] in members] if names else []
+        )
 
     def _checked(self, key: Key) -> Row | None:
         row = self._rows.get(key)
@@ -320,10 +324,8 @@ class MemoryStore:
     def snapshot(self) -> Snapshot:
         """One consistent state, which later commits do not change."""
         implied = frozenset() if self._lacks_records else frozenset(self._implied)
-        log = list(self._log.items())
-        return MemorySnapshot(
-            dict(self._rows), log, dict(self._prints), self._state, implied, self._stamps
-        )
+        rows, log, prints = self._rows.copy(), self._log.copy(), self._prints.copy()
+        return MemorySnapshot(rows, log, prints, self._state, implied, self._stamps)
 
     def close(self) -> None:
         """Nothing to close."""
@@ -335,7 +337,7 @@ class MemorySnapshot:
     def __init__(
         self,
         rows: dict[Key, Row],
-        log: list[tuple[int, Key | None]],
+        log: dict[int, Key | None],
         prints: dict[Key, int],
         state: State,
         implied: Set[Key] = frozenset(),
@@ -395,7 +397,7 @@ class MemorySnapshot:
         self, space: bytes, after: tuple[bytes, bytes], upto: tuple[bytes, bytes] | None, limit: int
     ) -> list[Stored]:
         """The cells of a space above one (member, slot), up to another or the end."""
-        lsns = {key: lsn for lsn, key in self._log if key is not None}
+        lsns = {key: lsn for lsn, key in self._log.items() if key is not None}
         keys = sorted(key for key in self._rows if key[0] == space and key[1:] > after)
         if upto is not None:
             keys = [key for key in keys if key[1:] <= upto]
@@ -408,8 +410,8 @@ class MemorySnapshot:
 
     def log_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """At most `limit` log entries above `lsn`, in order; None for a superseded one."""
-        start = bisect_right(self._log, lsn, key=lambda entry: entry[0])
-        for at, key in islice(self._log, start, start + limit):
+        start = bisect_right([*self._log], lsn)
+        for at, key in islice(self._log.items(), start, start + limit):
             row = None if key is None else self._rows[key]
             if row is not None and not fits(row, self._prints[row[:3]]):
                 raise DamagedCell(row[:3])
@@ -426,11 +428,16 @@ class MemorySnapshot:
 
     def slots_of(self, space: bytes, member: bytes) -> list[tuple[bytes, Value]]:
         """All cells of one member, as (slot, value)."""
-        return [(row.slot, row.value) for row in self.rows_in(space) if row.member == member]
+        return [(row.slot, row.value) for row in self._rows_of(space, member)]
 
     def rows_of_member(self, space: bytes, member: bytes, limit: int) -> list[Row]:
         """The first cells of one member, by slot."""
-        return [row for row in self.rows_in(space) if row.member == member][:limit]
+        return self._rows_of(space, member)[:limit]
+
+    def _rows_of(self, space: bytes, member: bytes) -> list[Row]:
+        return sorted(
+            [self._rows[key] for key in self._rows if key[1] == member and key[0] == space]
+        )
 
     def slots_from(
         self, space: bytes, member: bytes, prefix: bytes, after: bytes, limit: int

@@ -104,13 +104,13 @@ class _Mixed(MemorySnapshot):
 
     def __init__(self, disk: Disk, *, shuffled: bool, vector_of: Disk | None = None) -> None:
         log = [*disk._log.items()]
-        super().__init__(dict(disk._rows), log, dict(disk._prints), disk._state)
-        self._later = vector_of
         if shuffled:
-            Random(len(self._log)).shuffle(self._log)
+            Random(len(log)).shuffle(log)
+        super().__init__(dict(disk._rows), dict(log), dict(disk._prints), disk._state)
+        self._later = vector_of
 
     def log_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
-        after = [(at, key and self._rows[key]) for at, key in self._log if at > lsn]
+        after = [(at, key and self._rows[key]) for at, key in self._log.items() if at > lsn]
         yield from after[:limit]
 
     @property
