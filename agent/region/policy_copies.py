@@ -85,6 +85,10 @@ class PolicyCopies:
         """Follow shard 0; there and on a ring without shards return at once."""
         if self._shards.own:
             await self._loop.run()
+        # A shard that started before this one is ready, but may still be waiting to retry.
+        now_s = asyncio.get_running_loop().time()
+        for shard in filter(None, self._shards.local):
+            self._asked.setdefault(shard, (PolicyAsked(shard, 0, -1), now_s))
 
     async def _turn(self) -> float:
         log, lsn = self._copied_to
