@@ -21,6 +21,7 @@ from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.certifier import Certifier
 from agent.finals.handover import Handover
+from agent.finals.leagues.loop import Leagues
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
@@ -162,6 +163,14 @@ def assemble(
         auditor=auditor,
         collector=collector,
         certifier=certifier,
+        leagues=Leagues(
+            queue,
+            _open_readers(stack, store),
+            shards,
+            certifier.supply,
+            board_now_ms,
+            finals.unreachable,
+        ),
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(config, ring_clock.now_ms, peers.joined, len(shards.local)),
         profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
@@ -178,6 +187,7 @@ def assemble(
         cell_scrubber.committed,
         collector.committed,
         certifier.committed,
+        services.leagues.committed,
     ]
     free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
     loops: dict[str, Loop] = {
@@ -194,6 +204,7 @@ def assemble(
         "auditor": auditor.run,
         "collector": collector.run,
         "certifier": certifier.run,
+        "leagues": services.leagues.run,
         "policy": services.policy.run,
         "overload": services.overload.run,
         "regions": partial(share_regions, services),

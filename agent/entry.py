@@ -103,7 +103,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     may be written as `236.0`.
 
     `groups` names the member's group, or its tier, in any of the board's groupings. An omitted
-    grouping keeps its group, and null leaves it.
+    grouping keeps its group, and null leaves it. An entry with only `groups` gives no score.
     """
 
     member: Name

@@ -27,6 +27,7 @@ from bench.game import game
 from bench.groups import groups as groupings
 from bench.history import history
 from bench.imports import imports
+from bench.leagues import leagues
 from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
@@ -59,6 +60,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "reads": reads,
     "readers": readers,
     "groups": groupings,
+    "leagues": leagues,
     "profiles": profiles,
     "finals": finals,
     "history": history,

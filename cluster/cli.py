@@ -14,6 +14,7 @@ COMMANDS = {
     "Write": {
         "add": ("scores.add", "Add to a score on a 'sum', 'mean' or 'trend' board."),
         "score": ("scores.score", "Submit a member's score."),
+        "assign": ("scores.assign", "Set a member's groups without a score."),
         "counter": ("scores.counter", "Read or increment a counter."),
         "profile": ("profiles.profile", "Set, show, import and export display names."),
     },
@@ -28,6 +29,7 @@ COMMANDS = {
     },
     "Boards": {
         "board": ("board.board", "List, show, define, reset and retire boards."),
+        "tier": ("tiers.tier", "Show, set and import the tiers of a league."),
         "certify": ("finals.certify", "Certify a closed window without unreachable agents."),
         "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },

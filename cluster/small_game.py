@@ -20,7 +20,7 @@ from agent.errors import first_error
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
-from cluster.sample_league import TROPHY_BOARD, start_league, win
+from cluster.sample_league import TROPHY_BOARD, start_league, until_seated, win
 from cluster.sample_profiles import add_profiles
 
 PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
@@ -116,6 +116,7 @@ async def _write_past(regions: Sequence[LocalAgent]) -> None:
 
 async def _play(regions: Sequence[LocalAgent]) -> None:
     """Play for ever: four writes a second in all."""
+    await until_seated(regions[-1].url, PLAYERS[-1])  # by one region, so that divisions are full
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ANSWER_S)) as session:
         while True:
             now_ms = time.time_ns() // 1_000_000

@@ -79,6 +79,12 @@ CURSOR = Query(
 GROUP = Query(
     "group", "string", "Read only this group, such as `country:DE`, with ranks within it.", least=1
 )
+GROUP_OF = Query(
+    "group_of",
+    "string",
+    "Read the group of this member. `group` then names only the grouping, such as `league`.",
+    least=1,
+)
 OWN_GROUP = Query(
     "group",
     "string",
@@ -200,6 +206,7 @@ ACTOR_CODES = (
     *CLOSED_CODES,
 )
 PROFILE_CODES = ("member_erased", "out_of_range", "feature_unsupported", *CLOSED_CODES)
+TIER_CODES = ("unknown_board", "member_erased", *CLOSED_CODES)
 BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
 FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
 DEFINITION_CODES = (

@@ -27,6 +27,7 @@ async def cached_page(call: RankCall) -> Response:
         and query["limit"] <= PAGE_ENTRIES_MAX
         and query["cursor"] is None
         and query["group"] is None
+        and query["group_of"] is None
         and query["after"] is None
         and answer_media(request) is JSON
         and "no-cache" not in request.headers.get("Cache-Control", "")

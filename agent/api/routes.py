@@ -33,6 +33,7 @@ from agent.api.queries import (
     FORMAT,
     GENERATION,
     GROUP,
+    GROUP_OF,
     KEEP_DATA,
     KEY_CODES,
     LIMIT,
@@ -61,6 +62,7 @@ from agent.api.queries import (
     SCORE,
     SHARD,
     TARGET,
+    TIER_CODES,
     TOKEN,
     TOP,
     VERSION,
@@ -92,6 +94,7 @@ from agent.service import (
     explain,
     groups,
     imports,
+    leagues,
     outliers,
     profiles,
     ranks,
@@ -187,8 +190,8 @@ _RANKS = (
         adapter=cached_page,
         is_public=is_public,
         answer=PageAnswer,
-        query=(WINDOW, OFFSET, LIMIT, CURSOR, AFTER, MAX_LAG, GROUP, PROFILES),
-        codes=RANK_CODES,
+        query=(WINDOW, OFFSET, LIMIT, CURSOR, AFTER, MAX_LAG, GROUP, GROUP_OF, PROFILES),
+        codes=(*RANK_CODES, "not_ranked"),
         headers=(("If-None-Match", "ETag of a cached page. Returns 304 if it is unchanged."),),
         statuses=(200, 304),
     ),
@@ -507,6 +510,31 @@ _CORRECTIONS = (
     ),
 )
 
+_LEAGUES = (
+    Route(
+        "GET",
+        "/v1/boards/{board}/groups/{grouping}/tiers/{member}",
+        leagues.show_tier,
+        query=(AFTER, MAX_LAG),
+        codes=("unknown_board", "member_erased", "too_stale", "busy"),
+    ),
+    Route(
+        "PUT",
+        "/v1/boards/{board}/groups/{grouping}/tiers/{member}",
+        leagues.set_tier,
+        body="choice",
+        codes=TIER_CODES,
+    ),
+    Route(
+        "POST",
+        "/v1/boards/{board}/groups/{grouping}/tiers",
+        leagues.import_tiers,
+        body="batch",
+        body_bytes_max=BATCH_BYTES_MAX,
+        codes=TIER_CODES,
+    ),
+)
+
 _PROFILES = (
     Route(
         "PUT",
@@ -740,6 +768,7 @@ ROUTES: tuple[Route, ...] = (
     *tagged("actors", "Add, remove and list the actors of a member, such as likes.", _ACTORS),
     *tagged("results", "List and retract stored results.", _RESULTS),
     *tagged("corrections", "Set, remove and import scores.", _CORRECTIONS),
+    *tagged("leagues", "Read, set and import the tiers of members.", _LEAGUES),
     *tagged("profiles", "Store display names.", _PROFILES),
     *tagged("moderation", "Review outliers, and ban or erase members.", _MODERATION),
     *tagged("ring", "Inspect and administer the ring.", _RING),

@@ -30,6 +30,7 @@ from agent.boards.score_format import (
     from_units,
     to_units,
 )
+from agent.boards.tiers import League
 from agent.boards.windows.series import Series
 from agent.boards.windows.spec import (
     Duration,
@@ -228,6 +229,17 @@ class Definition(
             return -limit, limit
         return NOT_NEGATIVE if self.grow_only else self.rule_type.default_range
 
+    def league(self, grouping: Grouping) -> League | None:
+        """What decides the moves in a grouping; None if it has no tiers."""
+        if not grouping.tiers or grouping.size is None:
+            return None
+        decimals = self.score_format.decimals
+        return League(grouping.size, grouping.tiers, grouping.min_score, self.order, decimals)
+
+    def league_window(self, grouping: Grouping) -> str:
+        """The name of the window in which a grouping with tiers is played."""
+        return grouping.window or _repeating(self.windows)[0].name
+
     def counted(self) -> list[tuple[Series, bool]]:
         """The series that entries are counted in; whether each is a window of the board.
 
@@ -291,11 +303,13 @@ def check(definition: Definition) -> Definition:
         columns=columns,
         best_of=int(definition.best_of or 0) or None,
         bands=checked_bands(definition.bands),
-        groups=_checked_groups(definition),
+        groups=_checked_groups(definition, windows),
     )
 
 
-def _checked_groups(definition: Definition) -> tuple[Grouping, ...] | None:
+def _checked_groups(
+    definition: Definition, windows: tuple[WindowSpec, ...]
+) -> tuple[Grouping, ...] | None:
     if definition.groups and definition.rule_type.sketched:
         raise Malformed(f"groups: rule {definition.rule!r} does not support groups")
     for spec in definition.windows if definition.groups else ():
@@ -304,7 +318,32 @@ def _checked_groups(definition: Definition) -> tuple[Grouping, ...] | None:
                 f"groups: the sliding window {spec.name!r} does not support groups",
                 hint="use day, week, month, year or a season",
             )
-    return checked_groupings(definition.groups)
+    groupings = checked_groupings(definition.groups)
+    for index, grouping in enumerate(groupings or ()):
+        if grouping.tiers:
+            _check_league(definition, _repeating(windows), grouping, f"groups[{index}]")
+    return groupings
+
+
+def _repeating(windows: tuple[WindowSpec, ...]) -> list[WindowSpec]:
+    return [spec for spec in windows if not spec.slides and series_of(spec).repeats]
+
+
+def _check_league(
+    definition: Definition, repeating: list[WindowSpec], grouping: Grouping, field: str
+) -> None:
+    if not repeating:
+        raise Malformed(f"{field}.tiers: requires a window that repeats, such as week")
+    specs = [spec for spec in repeating if grouping.window in (None, spec.name)]
+    if len(specs) != 1:
+        names = ", ".join(spec.name for spec in repeating)
+        raise Malformed(f"{field}.window: expected one of the windows that repeat: {names}")
+    if not specs[0].certify:
+        raise Malformed(f"{field}.tiers: requires final standings, but {specs[0].name!r} has none")
+    if grouping.min_score is not None:
+        if definition.columns:
+            raise Malformed(f"{field}.min_score: cannot be combined with columns")
+        to_units(grouping.min_score, definition.score_format.decimals, f"{field}.min_score")
 
 
 def _checked_columns(definition: Definition) -> tuple[Column, ...] | None:
@@ -516,7 +555,7 @@ def to_body(
             return body.pack({"seen": dict(known), **content}, "definition", BODY_BYTES_MAX)
         except TooLarge as error:
             if not known:
-                hint = "use fewer windows, groupings or bands, or shorter names"
+                hint = "use fewer windows, groupings, tiers or bands, or shorter names"
                 raise TooLarge(error.detail, hint=hint) from None
             del known[0]
 

@@ -14,6 +14,7 @@ from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space, shape_prefix
+from agent.crdt.tier import TIERS_WINDOW
 from agent.limits import CLOCK_OFF_MS, KEY_RETENTION_MS_MAX
 
 # How long a board's definition must be unchanged before removed windows are collected. By then
@@ -144,7 +145,7 @@ def _was_removed(series: bytes, catalog: Catalog, now_ms: int) -> bool:
     board = None if space is None else catalog.find(space.board)
     if space is None or board is None or board.definition is None:
         return False
-    if space.window == KEYS.name or space.generation != board.generation:
+    if space.window in (KEYS.name, TIERS_WINDOW) or space.generation != board.generation:
         return False
     if any(counted.marks == series for counted in board.counted):
         return False

@@ -6,6 +6,7 @@ the board. Ranks within groups and the band of each row are derived from them an
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypeAlias
 
 import msgpack
@@ -13,6 +14,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.bands import Band, band_of
+from agent.boards.tiers import League, Move
+from agent.crdt.group import tier_of_division
 
 Group: TypeAlias = tuple[str, str]
 """The name of a grouping, and one of its values."""
@@ -24,12 +27,15 @@ class GroupPlace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     group: as NAME:VALUE, which can be passed back as `group`.
     rank, total: within the group.
     band: present if the grouping has bands; null if none applies.
+    tier, move: present in a league. `move` is null if the member stays in its tier.
     """
 
     group: str
     rank: int | UnsetType = UNSET
     total: int | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
+    tier: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
 
 
 def group_of(text: str) -> Group:
@@ -39,24 +45,47 @@ def group_of(text: str) -> Group:
 
 
 class Rewards(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The bands that applied at certification: of the board, and of each grouping by name."""
+    """The bands that applied at certification: of the board, and of each grouping by name.
+
+    leagues: the rules of the groupings with tiers; present if there were any.
+    """
 
     bands: tuple[Band, ...]
     groups: dict[str, tuple[Band, ...]]
+    leagues: dict[str, League] | UnsetType = UNSET
 
     def packed(self) -> bytes:
         """The bytes that are hashed: the MessagePack form of its JSON."""
         data: bytes = msgpack.packb(msgspec.to_builtins(self))
         return data
 
-    def band(self, rank: int, total: int, grouping: str | None = None) -> str | UnsetType | None:
-        """The band of a rank, overall or in a grouping; UNSET if that has no bands."""
-        bands = self.bands if grouping is None else self.groups.get(grouping)
-        return band_of(bands, rank, total) if bands else UNSET
+    def band(self, rank: int, total: int) -> str | UnsetType | None:
+        """The band of an overall rank; UNSET if the board has no bands."""
+        return band_of(self.bands, rank, total) if self.bands else UNSET
 
-    def place(self, group: Group, rank: int, total: int) -> GroupPlace:
-        """The place of a rank in a group of `total` members."""
-        return GroupPlace(":".join(group), rank, total, self.band(rank, total, group[0]))
+    def league(self, grouping: str) -> League | None:
+        """The rules of a grouping with tiers."""
+        return self.leagues.get(grouping) if self.leagues else None
+
+    def place(self, group: Group, rank: int, total: int, score: int) -> GroupPlace:
+        """The band, tier and move of a rank and a stored score in a group of `total` members."""
+        league = self.league(group[0])
+        shown = score / 10**league.decimals if league and league.decimals else score
+        return place_in(group, self.groups.get(group[0], ()), league, rank, total, shown)
+
+
+def place_in(
+    group: Group, bands: Sequence[Band], league: League | None, rank: int, total: int, score: float
+) -> GroupPlace:
+    """The place of a live or certified row, given its grouping's bands and its displayed score."""
+    name: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
+    if league is not None:
+        name = tier_of_division(group[1])
+        tier, move = league.tier(name), league.move(name, rank, total, score)
+        bands = (tier and tier.bands) or bands
+    band = band_of(bands, rank, total) if bands else UNSET
+    return GroupPlace(":".join(group), rank, total, band, name, move)
 
 
 class GroupRanks:

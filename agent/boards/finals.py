@@ -476,7 +476,9 @@ def rewards_in(definition: Definition) -> Rewards | None:
     if not definition.bands and not definition.groups:
         return None
     groupings = sorted(definition.groups or (), key=lambda grouping: grouping.name)
-    return Rewards(definition.bands or (), {each.name: each.bands or () for each in groupings})
+    leagues = {each.name: league for each in groupings if (league := definition.league(each))}
+    bands = {each.name: each.bands or () for each in groupings}
+    return Rewards(definition.bands or (), bands, leagues or msgspec.UNSET)
 
 
 def _certificate_in(version: int, content: object) -> Certificate | None:

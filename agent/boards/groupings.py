@@ -7,12 +7,14 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from agent.boards.bands import Bands, checked_bands
+from agent.boards.tiers import Tiers, checked_tiers
 from agent.crdt.cell import Value
 from agent.crdt.group import is_division
 from agent.crdt.slot import Kind, slot_of_name
-from agent.entry import Numbers, Whole
+from agent.entry import Number, Whole
 from agent.errors import Malformed, OutOfRange
 from agent.limits import GROUP_BYTES_MAX, GROUPINGS_MAX
 
@@ -21,18 +23,40 @@ GROUPING_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 DIVISION_BYTES_MAX = GROUP_BYTES_MAX + 40  # a tier, an incarnation and a number
 
 
-class Grouping(Numbers, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class Grouping(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A way to divide a board's members into groups, such as by country.
 
     - `name`: the key under which entries name a group.
     - `size`: makes the entries' value a tier. A member is seated in one of that tier's divisions,
       which hold at most this many members.
     - `bands`: named ranges of ranks within each group.
+    - `lock`: keep each member's first group for the rest of the window.
+    - `tiers`: with `size`, makes it a league. Listed from the lowest, in which new members start.
+      Each window's certified result sets the members' tiers for the next, and entries name none.
+    - `min_score`: in a league, members with a worse score are not promoted.
+    - `window`: the window of a league, if the board has several that repeat.
     """
 
     name: str
     size: Whole | None = None
     bands: Bands | None = None
+    lock: bool = False
+    tiers: Tiers | None = None
+    min_score: Number | None = None
+    window: str | None = None
+
+    def __post_init__(self) -> None:
+        """Have integers where the body has `10.0`."""
+        for name in ("size", "min_score"):
+            if type(number := getattr(self, name)) is float and number.is_integer():
+                msgspec.structs.force_setattr(self, name, int(number))
+
+    def check_tier(self, name: str, field: str) -> None:
+        """Raise Malformed unless this league has a tier of this name."""
+        if all(tier.name != name for tier in self.tiers or ()):
+            names = ", ".join(tier.name for tier in self.tiers or ())
+            detail = f"{self.name!r} has no tier {name[:40]!r}"
+            raise Malformed(detail, field=field, hint=f"its tiers: {names}")
 
     @property
     def slot(self) -> bytes:
@@ -70,8 +94,24 @@ def checked_groupings(groupings: Sequence[Grouping] | None) -> tuple[Grouping, .
                 "out_of_range",
                 f"{field}.size: expected {DIVISION_SIZE_MIN} to {DIVISION_SIZE_MAX}, got {size}",
             )
-        checked[name] = Grouping(name, size, checked_bands(grouping.bands, f"{field}.bands"))
+        if grouping.lock and size is not None:
+            raise Malformed(
+                f"{field}.lock: cannot be combined with size; the first seat already stays"
+            )
+        bands = checked_bands(grouping.bands, f"{field}.bands")
+        checked[name] = replace(grouping, bands=bands, tiers=_checked_tiers(grouping, field))
     return tuple(checked.values())
+
+
+def _checked_tiers(grouping: Grouping, field: str) -> Tiers | None:
+    if grouping.tiers is None:
+        for option in ("min_score", "window"):
+            if getattr(grouping, option) is not None:
+                raise Malformed(f"{field}.{option}: requires tiers")
+        return None
+    if grouping.size is None:
+        raise Malformed(f"{field}.tiers: requires size, the number of members in a division")
+    return checked_tiers(grouping.tiers, grouping.size, f"{field}.tiers")
 
 
 def find_grouping(groupings: Sequence[Grouping] | None, name: str, field: str) -> Grouping:

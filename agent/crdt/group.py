@@ -10,6 +10,8 @@ them like the score.
 
 An empty group means that the member has left. An imported group has the earliest possible time,
 and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
+A locked group has the latest possible time, and a minor that falls with the time of its write. A
+seat that replaces another has a positive major, which counts the replacements.
 
 Only its own incarnation fills a division, whose name contains that incarnation. Divisions
 therefore never exceed their size, without any coordination. The encodings are frozen.
@@ -23,7 +25,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import Value
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind, slot_of_replica
-from agent.limits import TIME_MS_MIN
+from agent.limits import CLOCK_MS_MAX, TIME_MS_MIN
 
 GROUP_KINDS = frozenset({Kind.GROUP, Kind.SEAT})
 """The kinds of a member's cells whose body is its group."""
@@ -46,7 +48,14 @@ def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -
     time = (now_ms << hybrid_clock.COUNTER_BITS) + 1
     if current is None or current[0] < time:
         return time, 0, group
-    return min(current[0] + 1, hybrid_clock.LATEST), 0, group
+    return None if current[0] == hybrid_clock.LATEST else (current[0] + 1, 0, group)
+
+
+def locked(current: Value | None, group: bytes, now_ms: int) -> Value | None:
+    """The value of a member's first group in a locked grouping; None if it has one already."""
+    if not group or (current is not None and current[2]):
+        return None
+    return hybrid_clock.LATEST, max(0, CLOCK_MS_MAX - now_ms), group
 
 
 def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:
@@ -56,9 +65,9 @@ def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:
     return (_IMPORTED, max(now_ms, current[1] + 1), group) if current[0] == _IMPORTED else None
 
 
-def seat(division: bytes, now_ms: int) -> Value:
+def seat(division: bytes, now_ms: int, replaced: Value | None = None) -> Value:
     """The value of a new seat."""
-    return -now_ms, 0, division
+    return -now_ms if replaced is None else max(0, replaced[0]) + 1, 0, division
 
 
 def open_division_slot(inc: int, grouping: str, tier: bytes) -> bytes:
@@ -77,6 +86,11 @@ def with_seat_taken(current: Value | None, size: int) -> Value:
 def division_name(tier: bytes, inc: int, number: int) -> bytes:
     """The group of a division's members, such as `bronze/5a3c9e0011f2a7b-17`."""
     return b"%s/%x-%d" % (tier, inc, number)
+
+
+def tier_of_division(division: str) -> str:
+    """The tier in a division's name."""
+    return division.rpartition("/")[0]
 
 
 def is_division(group: str) -> bool:

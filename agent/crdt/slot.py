@@ -41,6 +41,9 @@ class Kind(IntEnum):
     GROUP = ord("Q")  # name: a member's group, by grouping
     SEAT = ord("U")  # name: a member's division, by grouping
     DIVISION = ord("Y")  # replica: the division being filled; part = grouping, NUL, tier
+    TIER = ord("t")  # name: a member's tier, by grouping
+    MOVES = ord("p")  # name: how much of a list was applied to the tiers
+    SEATING = ord("s")  # replica: the newest window whose tiers are known; part = grouping
     RECENT_KEYS = ord("J")  # one: the times of a member's last undated, keyed entries with groups
     DEFINITION = ord("D")  # name: a board's definition, by the agent that wrote it
     GENERATION = ord("G")  # one: a board's generation
@@ -71,7 +74,16 @@ KINDS_OF_ONE = frozenset(
     }
 )
 KINDS_OF_REPLICA = frozenset(
-    {Kind.UP, Kind.DOWN, Kind.HLL, Kind.SKETCH, Kind.TOP, Kind.INCARNATION, Kind.DIVISION}
+    {
+        Kind.UP,
+        Kind.DOWN,
+        Kind.HLL,
+        Kind.SKETCH,
+        Kind.TOP,
+        Kind.INCARNATION,
+        Kind.DIVISION,
+        Kind.SEATING,
+    }
 )
 KINDS_OF_KEY = frozenset({Kind.RECORD, Kind.COMPENSATION})
 KINDS_OF_NAME = frozenset(Kind) - KINDS_OF_ONE - KINDS_OF_REPLICA - KINDS_OF_KEY

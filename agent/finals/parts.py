@@ -17,6 +17,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.finals import Final, order_of
 from agent.boards.windows.retention_marks import series_window_of
 from agent.replica.features import ONE_LIST
+from agent.replica.final_marks import is_seated
 from agent.replica.membership import Ring
 from agent.replica.state import State
 
@@ -33,7 +34,8 @@ class Part(NamedTuple):
     outdated: the agents that still certify their shard on its own.
     is_complete: false while the shard is being restored, and once the window has expired in it.
     basis: see `basis_of`.
-    total: the sum over the digests of its standings; None until it has been read.
+    total: the sum over the digests of its standings; None until it has been read, and while
+        members of a league wait for seats.
     """
 
     regions: dict[str, str]
@@ -78,7 +80,9 @@ def part_of(
         is_complete=state.caught_up and state.agent in names and not state.marks.collects(space),
         has_entries=has_entries,
         basis=basis_of(state.catalog.placed(space)),
-        total=None if total is None else total.to_bytes(SUM_BYTES),
+        total=None
+        if total is None or not is_seated(state, space, total)
+        else total.to_bytes(SUM_BYTES),
     )
 
 

@@ -35,7 +35,7 @@ from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
 from agent.finals.parts import Part, all_agents, are_settled, total_of
 from agent.limits import BODY_BYTES_MAX
-from agent.replica.final_marks import SayFinal
+from agent.replica.final_marks import SayFinal, is_seated
 from agent.replica.state import State
 
 if TYPE_CHECKING:  # the decisions need no store
@@ -234,7 +234,7 @@ def next_action(
                 return MakeKey()
         elif not pending.has_sum(state, placed):
             return SumStandings(placed)
-        elif (total := _total(placed, final, pending)) is not None:
+        elif (total := _total(placed, final, pending, state)) is not None:
             digest, state = _digest_to_say(placed, final, state, key, pending, total)
     is_voting = _is_voting(space, final, state)
     if is_voting and not (promises and state.caught_up):
@@ -345,9 +345,11 @@ def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
     return Say(step, mark, certificate)
 
 
-def _total(placed: BoardWindow, final: Final, pending: PendingWindow) -> int | None:
-    """The sum over all shards; None while one of them is unknown or may lack entries."""
+def _total(placed: BoardWindow, final: Final, pending: PendingWindow, state: State) -> int | None:
+    """The sum over all shards; None while one of them is unknown, or may lack entries or seats."""
     assert pending.sum is not None
+    if not is_seated(state, placed.space, pending.sum.total):
+        return None
     if pending.others is None or not are_settled(pending.others, final):
         return None
     elsewhere = total_of(pending.others, placed)

@@ -56,6 +56,10 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
     groupings = () if board.definition is None else board.definition.groups or ()
     if group_bands := {each.name: each.bands for each in groupings if each.bands}:
         index["group_bands"] = msgspec.to_builtins(group_bands)
+    if (definition := board.definition) is not None and (
+        leagues := {each.name: definition.league(each) for each in groupings if each.tiers}
+    ):
+        index["leagues"] = msgspec.to_builtins(leagues)
     return json.dumps(index, separators=(",", ":")).encode()
 
 

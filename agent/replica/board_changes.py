@@ -71,6 +71,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
         (features.PUBLIC, definition.public),
         (features.GROUPS, definition.groups),
+        (features.LEAGUES, any(each.tiers or each.lock for each in definition.groups or ())),
         (features.REWARDS, definition.bands or any(each.bands for each in definition.groups or ())),
     ):
         if is_used:

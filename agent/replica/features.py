@@ -27,6 +27,7 @@ SCHEDULES = "schedules"  # seasons with `every`
 ONE_LIST = "one_list"  # shard 0 certifies one list for all shards, and decides when windows expire
 KEY_HISTORY = "key_history"  # the cells of recent keys, and of archived duplicates
 PUBLIC = "public"  # the board option
+LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 
 FEATURES = frozenset(
     {
@@ -50,5 +51,6 @@ FEATURES = frozenset(
         ONE_LIST,
         KEY_HISTORY,
         PUBLIC,
+        LEAGUES,
     }
 )

@@ -19,6 +19,7 @@ from agent.boards.finals import (
     versioned_key,
     vote_in,
 )
+from agent.boards.leagues import leagues_of
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key, Row, Value
@@ -189,6 +190,17 @@ def with_late(outcome: Outcome, loaded: WorkingSet) -> Outcome:
 def changed_since(state: State, space: bytes, lsn: int) -> bool:
     """Whether a window that some agent has closed may have changed after an lsn."""
     return max(state.touched.get(space, 0), state.touched_floor) > lsn
+
+
+def is_seated(state: State, space: bytes, total: int) -> bool:
+    """Whether a closed window's seats let it be certified. `total` is 0 if it has no members."""
+    placed = state.catalog.placed(space)
+    return not total or all(
+        (lsn := state.seated.get((space, league.grouping.name))) is not None
+        and not changed_since(state, space, lsn)
+        for league in (leagues_of(placed.board) if placed else ())
+        if space.startswith(league.prefix)
+    )
 
 
 def _closed(state: State, space: bytes) -> BoardWindow | None:

@@ -1,25 +1,29 @@
 """Counts entries together with the groups that they name, and seats members in divisions.
 
 Groups are validated before the board's rule runs, so a rejected entry changes nothing. The rule
-itself knows nothing about them.
+itself knows nothing about them, and never sees an entry that only names groups.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from operator import attrgetter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
+from operator import attrgetter, itemgetter
 from typing import TypeAlias
 
 from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping, find_grouping, value_bytes
-from agent.boards.rules.base import Cells, Effect, Group, ReadSet, Writer, count_each
+from agent.boards.leagues import BoardLeague, leagues_of
+from agent.boards.rules.base import Counting, Effect, Group, ReadSet, Writer, count_each
 from agent.boards.windows.routing import Route
+from agent.boards.windows.series import Window
 from agent.crdt import group as groups
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
-from agent.entry import Entry, given_time, load_time_ms
+from agent.entry import Entry, given_time, key_bytes, load_time_ms, name_bytes
 from agent.errors import Malformed, Refused, drop_frames
-from agent.replica.undated_retries import UndatedRetries, recent_key_cells
+from agent.replica.undated_retries import UndatedRetries, recent_key_cells, stores_keys
+from agent.replica.write_batch import WriteBatch
 
 _groups_of = attrgetter("groups")
 
@@ -31,23 +35,35 @@ Named: TypeAlias = tuple[Grouping, bytes, bytes]
 class GroupWriter:
     """Validates the groups of one board's entries, and collects the changed cells in `values`."""
 
-    def __init__(self, board: Board, cells: Cells, writer: Writer) -> None:
+    def __init__(self, board: Board, cells: WriteBatch, writer: Writer) -> None:
         assert board.definition is not None
         self._groupings = board.definition.groups
         self._by_name = {
             each.name: (each, each.slot, f"groups.{each.name}") for each in self._groupings or ()
         }
+        self._leagues = leagues_of(board)
         self._cells = cells
         self._writer = writer
         self.values: dict[Key, Value] = {}
 
-    def checked(self, given: Mapping[str, str | None]) -> list[Named]:
-        """Validate the `groups` of an entry; raises Malformed."""
+    def checked(
+        self, given: Mapping[str, str | None], *, allows_tiers: bool = False
+    ) -> list[Named]:
+        """Validate the `groups` of an entry; raises Malformed.
+
+        Args:
+            allows_tiers: accept a league's tiers, which exports contain. They seat nobody.
+        """
         named = []
         for name, text in given.items():
             if name not in self._by_name:
                 find_grouping(self._groupings, name, "groups")  # raises
             grouping, slot, field = self._by_name[name]
+            if grouping.tiers and not allows_tiers:
+                hint = "omit it; an administrator can set a member's tier"
+                raise Malformed("entries name no tier in a league", field=field, hint=hint)
+            if grouping.tiers and text is not None:
+                grouping.check_tier(text, field)
             if text is None and grouping.size is not None:
                 raise Malformed("expected a tier; a member cannot leave its division", field=field)
             named.append((grouping, slot, b"" if text is None else value_bytes(text, field)))
@@ -66,9 +82,11 @@ class GroupWriter:
         key, now_ms = (space, member, slot), self._writer.now_ms
         current = self.values.get(key) or self._cells.value(key)
         if grouping.size is not None:
-            if current is not None:
+            if current is not None or grouping.tiers:
                 return False
             value: Value | None = groups.seat(self._take_seat(space, grouping, group), now_ms)
+        elif grouping.lock:
+            value = groups.locked(current, group, now_ms)
         elif imports:
             value = groups.imported(current, group, now_ms)
         else:
@@ -84,6 +102,30 @@ class GroupWriter:
         current = self.values.get(key) or self._cells.value(key)
         return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
 
+    def seat_entrants(self, space: bytes, members: Sequence[bytes]) -> None:
+        """Seat the members that have no seat in a window, in each league that knows its tiers."""
+        value, new = self._cells.value, self.values
+        for league in self._leagues:
+            counted, slot = league.counted, league.grouping.slot
+            if not space.startswith(league.prefix):
+                continue
+            waiting = [m for m in members if not value(key := (space, m, slot)) and key not in new]
+            window = waiting and counted.series.window(space[len(counted.prefix) :].decode())
+            if window and league.can_seat(window, value(league.seating_key(self._writer.inc))):
+                self.seat(league, window, waiting)
+
+    def seat(self, league: BoardLeague, window: Window, members: Sequence[bytes]) -> None:
+        """Give a seat to those members that have none, or one in another tier than theirs."""
+        space, grouping, cells = league.counted.space_of(window), league.grouping, self._cells
+        slot, tier_keys = grouping.slot, [*map(league.tier_key, members)]
+        cells.prefetch(tier_keys)
+        for member, tier_key in zip(members, tier_keys, strict=True):
+            key = space, member, slot
+            current = self.values.get(key) or cells.value(key)
+            if (tier := league.due_tier(window, cells.value(tier_key), current)) is not None:
+                division = self._take_seat(space, grouping, tier.encode())
+                self.values[key] = groups.seat(division, self._writer.now_ms, current)
+
     def _take_seat(self, space: bytes, grouping: Grouping, tier: bytes) -> bytes:
         """Take the next seat of a tier; returns its division."""
         assert grouping.size is not None
@@ -95,7 +137,7 @@ class GroupWriter:
 
 
 def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadSet:
-    """What `count_entries` will read, except for open divisions."""
+    """What `count_entries` will read, except for open divisions and the tiers of new members."""
     reads = board.scoring.reads(board, entries, writer)
     assert board.definition is not None
     if board.definition.groups:
@@ -109,25 +151,71 @@ def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadS
                 if slot := slots.get(name):
                     for route in routes:
                         add((route.space, member, slot))
+        for league in leagues_of(board):
+            slot = league.grouping.slot
+            for space, members in _entrants(board, entries, writer).items():
+                if space.startswith(league.prefix):
+                    reads.cells.update([(space, member, slot) for member in members])
     return reads
 
 
-def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc: int) -> Effect:
+def count_entries(
+    board: Board, batch: Group, cells: WriteBatch, writer: Writer, hlc: int
+) -> Effect:
     """Count entries by the board's rule, and assign their groups; see `Effect.refused`."""
-    if not any(map(_groups_of, batch.entries)):
-        return count_each(board.scoring, board, batch, cells, writer, hlc)
+    if any(map(_groups_of, batch.entries)):
+        effect = _count_with_groups(board, batch, cells, writer, hlc)
+    else:
+        effect = count_each(board.scoring, board, batch, cells, writer, hlc)
+    if leagues_of(board):
+        refused, seats = {index for index, _ in effect.refused}, GroupWriter(board, cells, writer)
+        scored = [
+            entry
+            for index, entry in zip(batch.indexes, batch.entries, strict=True)
+            if index not in refused and not (entry.groups and _has_only_groups(entry))
+        ]
+        for space, members in _entrants(board, scored, writer).items():
+            seats.seat_entrants(space, members)
+        effect.values.update(seats.values)
+    return effect
+
+
+def _has_only_groups(entry: Entry) -> bool:
+    fields = entry.add, entry.score, entry.actor, entry.present, entry.data
+    return bool(entry.groups) and fields.count(None) == len(fields)
+
+
+def _entrants(board: Board, entries: Iterable[Entry], writer: Writer) -> dict[bytes, list[bytes]]:
+    """The members of entries, by the spaces of their open windows."""
+    by_space: dict[bytes, list[bytes]] = {}
+    for routes, run in groupby(_routed(board, entries, writer), itemgetter(2)):
+        members = [entry.member.encode("utf-8", "replace") for entry, _, _ in run]
+        for route in routes:
+            by_space.setdefault(route.space, []).extend(members)
+    return by_space
+
+
+def _count_with_groups(
+    board: Board, batch: Group, cells: WriteBatch, writer: Writer, hlc: int
+) -> Effect:
     retries = UndatedRetries(board, batch, cells, writer)
     batch, assigner = retries.batch, GroupWriter(board, cells, writer)
     named: list[Sequence[Named]] = []
-    invalid: dict[int, Refused] = {}
+    uncounted: dict[int, Refused | None] = {}
+    unscored = Counting(board, batch, cells, writer, hlc)
     for place, entry in enumerate(batch.entries):
         try:
-            named.append(assigner.checked(entry.groups) if entry.groups else ())
+            its_groups: Sequence[Named] = assigner.checked(entry.groups) if entry.groups else ()
+            if entry.add is None and entry.score is None and _has_only_groups(entry):
+                _check_unscored(board, unscored, place, entry)
+                uncounted[place] = None
+            named.append(its_groups)
         except Refused as error:
             drop_frames(error)
-            invalid[place] = error
+            uncounted[place] = error
             named.append(())
-    effect = _count_valid(board, batch, invalid, cells, writer, hlc)
+    effect = _count_valid(board, batch, uncounted, cells, writer, hlc)
+    effect.notes.update(unscored.effect.notes)
     refused = {index for index, _ in effect.refused}
     duplicates = {
         batch.indexes[at] for at, note in effect.notes.items() if note.counted_ms is not None
@@ -148,8 +236,20 @@ def count_entries(board: Board, batch: Group, cells: Cells, writer: Writer, hlc:
     return effect
 
 
+def _check_unscored(board: Board, counting: Counting, place: int, entry: Entry) -> None:
+    """Validate an entry that only names groups, as a rule would."""
+    counting.check_member(name_bytes(entry.member))
+    if entry.key is not None:
+        key_bytes(entry.key)
+        if given_time(entry) is None and stores_keys(board):
+            hint = "send the same `at` in every retry, or use a UUIDv7 or ULID as the key"
+            detail = "missing; an entry with a `key` requires the event time"
+            raise Malformed(detail, field="at", hint=hint)
+    counting.routes(place, counting.time_of(entry))
+
+
 def _routed(
-    board: Board, entries: Sequence[Entry], writer: Writer
+    board: Board, entries: Iterable[Entry], writer: Writer
 ) -> Iterator[tuple[Entry, int | None, tuple[Route, ...]]]:
     """Each entry, not validated yet, with its own time if it has one, and its open windows."""
     routing, now_ms = writer.routing(board), writer.now_ms
@@ -165,15 +265,15 @@ def _routed(
 def _count_valid(
     board: Board,
     batch: Group,
-    invalid: Mapping[int, Refused],
-    cells: Cells,
+    uncounted: Mapping[int, Refused | None],
+    cells: WriteBatch,
     writer: Writer,
     hlc: int,
 ) -> Effect:
-    """Count a batch as if the rule had rejected the entries at the `invalid` places."""
-    if not invalid:
+    """Count a batch without the entries at some places, and reject those that have an error."""
+    if not uncounted:
         return count_each(board.scoring, board, batch, cells, writer, hlc)
-    places = [place for place in range(len(batch.entries)) if place not in invalid]
+    places = [place for place in range(len(batch.entries)) if place not in uncounted]
     valid = Group(
         batch.board, [batch.entries[at] for at in places], [batch.indexes[at] for at in places]
     )
@@ -181,6 +281,6 @@ def _count_valid(
     scores = dict(zip(places, effect.scores, strict=True))
     effect.scores = [scores.get(place, {}) for place in range(len(batch.entries))]
     effect.notes = {places[at]: note for at, note in effect.notes.items()}
-    effect.refused += [(batch.indexes[place], error) for place, error in invalid.items()]
+    effect.refused += [(batch.indexes[place], error) for place, error in uncounted.items() if error]
     effect.refused.sort(key=lambda refused: refused[0])
     return effect

@@ -100,12 +100,13 @@ class ImportScores(_Import):
         for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
             unchanged = summary.unchanged
             try:
-                named = assigner.checked(entry.groups) if entry.groups else ()
+                named = assigner.checked(entry.groups, allows_tiers=True) if entry.groups else ()
                 self._import(join, board, space, (index, entry), summary)
             except Refused as error:
                 summary.refused += errors_of([(index, error)])
                 continue
             member, moved = entry.member.encode(), False
+            assigner.seat_entrants(space, [member])
             for each in named:
                 moved |= assigner.assign(space, member, each, None, imports=not self.replace)
             cells = (((space, member, each[1]), each) for each in named)

@@ -57,6 +57,8 @@ class State:
         Not stored.
     touched, touched_floor: the lsns at which closed windows have changed; all others have not
         changed above the floor. Not stored.
+    seated: by closed window and league, an lsn at which all of its members had the right seat. Not
+        stored.
     shard: which shard of its region this is; None on a ring without shards.
     """
 
@@ -87,6 +89,7 @@ class State:
     touched_floor: int = 0
     aside: Mapping[Key, Aside] = field(default_factory=dict)
     shard: int | None = None
+    seated: Mapping[tuple[bytes, str], int] = field(default_factory=dict, compare=False)
 
     def updated(self, **changes: object) -> State:
         """As `dataclasses.replace`, at a tenth of its cost: each commit makes several copies."""

@@ -23,11 +23,16 @@ from agent.limits import DATA_BYTES_MAX
 _STORED_KEYS = frozenset({Kind.COMPENSATION, Kind.RESULT})
 
 
+def stores_keys(board: Board) -> bool:
+    """Whether a board's rule stores idempotency keys, and so requires their entries' times."""
+    return not board.scoring.kinds.isdisjoint(_STORED_KEYS)
+
+
 def recent_key_cells(board: Board, entry: Entry, writer: Writer) -> Iterator[Key]:
     """The cells that remember an entry; none if it needs no remembering."""
     if entry.key is None or not entry.groups or given_time(entry) is not None:
         return
-    if writer.remembers_keys and board.scoring.kinds.isdisjoint(_STORED_KEYS):
+    if writer.remembers_keys and not stores_keys(board):
         member = entry.member.encode("utf-8", "replace")
         for route in writer.routing(board).at(writer.now_ms).open:
             yield route.space, member, recent_keys.SLOT

@@ -5,7 +5,7 @@ Operations read from it and write to it; `outcome` is what the store commits.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -175,6 +175,11 @@ class WriteBatch(msgspec.Struct):
                 if record is not None:
                     records.append((int.from_bytes(row.slot[-8:]), record))
         return records
+
+    def prefetch(self, keys: Iterable[Key]) -> None:
+        """Load cells that `read_set` did not name at once, instead of one by one."""
+        if missing := {key for key in keys if key not in self.loaded.cells}:
+            self._load_more(ReadSet(missing))
 
     def _load_more(self, reads: ReadSet) -> WorkingSet:
         """Load what `read_set` did not name."""

@@ -22,6 +22,7 @@ from agent.crdt.group import DIVISIONS_MEMBER
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
 from agent.crdt.space import ERASED_SPACE, is_own
+from agent.crdt.tier import is_tiers_space
 from agent.limits import SLOT_BYTES_MAX
 from agent.store.list_folder import ListFolder
 from agent.store.old_lists import OldChunk, old_chunk_after
@@ -139,7 +140,7 @@ class Purge:
         first = snapshot.stored_after(space, _START, None, 1)
         if first and first[0].row.slot[0] == Kind.DIVISION:
             first = snapshot.stored_after(space, (DIVISIONS_MEMBER, b"\xff"), None, 1)
-        if not first or is_own(space):
+        if not first or is_own(space) or is_tiers_space(space):
             return False
         row = first[0].row
         return row.member == SKETCH_MEMBER or row.slot[0] not in _WITHOUT_ACTORS

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
+from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
 from agent.crdt.total import NEVER_MS
 from agent.entry import Score, rfc3339
@@ -43,7 +44,8 @@ class RankedEntry(msgspec.Struct):
     `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
     abbreviates the score for display (12K). `clamped` is present if the score is at the limit of
     what Redis can store and the true score, which may lie beyond it, is unavailable.
-    `band` is present if the board, or the grouping that was read, has bands.
+    `band` is present if the board, or the grouping that was read, has bands. In a league, `tier`
+    is present, and `move` is what would happen if the window ended now.
     """
 
     rank: int
@@ -55,6 +57,8 @@ class RankedEntry(msgspec.Struct):
     clamped: bool | UnsetType = UNSET
     band: str | UnsetType | None = UNSET
     profile: Profile | UnsetType | None = UNSET
+    tier: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
 
 
 class PageAnswer(WindowAnswer):

@@ -19,6 +19,7 @@ from agent.region.waiting import shown_after
 from agent.service.answers import RankedEntry, WindowAnswer, about
 from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
+from agent.service.groups import page_group
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
 from agent.service.services import RankServices
@@ -50,7 +51,8 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     With `member`, returns its rank, optionally with neighbors and its rank in the previous window.
     With `members`, ranks them relative to each other. Otherwise returns the top `limit` members.
     `window` is a window name or ID. `group` restricts a rank or a page to a group, as in the single
-    reads. With `final`, returns the certified rank, score and band of `member`.
+    reads, and `group_of` selects the page of that member's group.
+    With `final`, returns the certified rank, score and band of `member`.
     """
 
     board: str
@@ -63,6 +65,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     group: str | None = None
     members: Annotated[list[Name], msgspec.Meta(max_length=AMONG_MAX)] | None = None
     final: bool = False
+    group_of: Name | None = None
 
     @property
     def rows(self) -> int:
@@ -74,7 +77,8 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     @property
     def is_plain_rank(self) -> bool:
         """Whether it needs only one member's rank, which can be read together with others."""
-        needs_more = self.neighbors or self.previous or self.final or self.group is not None
+        is_grouped = self.group is not None or self.group_of is not None
+        needs_more = self.neighbors or self.previous or self.final or is_grouped
         return self.member is not None and self.members is None and not needs_more
 
 
@@ -133,6 +137,8 @@ async def _one(context: RankContext, reads: Sequence[Read], after: str | None) -
 async def _read(context: RankContext, read: Read, after: str | None) -> object:
     """Run one read, by its kind. Arguments are validated before waiting for `after`."""
     services = context.services
+    if read.group_of is not None and (read.final or (read.member, read.members) != (None, None)):
+        raise Malformed("cannot be combined with `member`, `members` or `final`", field="group_of")
     if read.final:
         return await _certified(context, read)
     if read.members is not None:
@@ -151,7 +157,9 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
         return await member_answer(
             services, placed, read.member, read.neighbors, previous=read.previous, group=read.group
         )
-    return await page_answer(services, await _window(context, read, after), read.limit, read.group)
+    placed = await _window(context, read, after)
+    group = await page_group(services, placed, read.group, read.group_of)
+    return await page_answer(services, placed, read.limit, group)
 
 
 async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:

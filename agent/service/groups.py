@@ -9,19 +9,25 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bands import band_of
 from agent.boards.catalog import BoardWindow
+from agent.boards.final_rewards import group_of, place_in
 from agent.boards.groupings import (
     DIVISION_BYTES_MAX,
     find_grouping,
     group_text,
     value_bytes,
 )
+from agent.crdt.cell import Key
+from agent.crdt.group import tier_of_division
+from agent.entry import name_bytes
+from agent.errors import Malformed, NotRanked
 from agent.limits import PAGE_DEFAULT
 from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
 from agent.ranks.reads import Ranks, View
 from agent.region.overload import Reads
+from agent.region.shard_client import ShardCall
 from agent.service.answers import RankedEntry, WindowAnswer, about
 from agent.service.dispatch import RankContext, RankRead, action
-from agent.service.services import RankServices
+from agent.service.services import RankServices, Services
 
 
 def ranks_within(
@@ -30,18 +36,66 @@ def ranks_within(
     """The ranks that a request's `group` selects; without one, those of the whole window."""
     if group is None:
         return services.ranks
-    return WithinGroup(services.ranks, selection_of(placed.definition.groups, group, is_page))
+    selection = selection_of(placed.definition.groups, group, is_page)
+    grouping = (placed.definition.groups or ())[selection.position - 1]
+    if grouping.tiers and (name := placed.definition.league_window(grouping)) != placed.window.name:
+        detail = f"{grouping.name!r} is played in the window {name!r}, not {placed.window.name!r}"
+        raise Malformed(detail, field="window", hint=f"add window={name}")
+    return WithinGroup(services.ranks, selection)
+
+
+def is_league(placed: BoardWindow, group: str) -> bool:
+    """Whether a request's `group` names a grouping with tiers."""
+    return bool(find_grouping(placed.definition.groups, group.partition(":")[0], "group").tiers)
+
+
+SHARD_GROUP: ShardCall[Key, bytes] = ShardCall("group_of", Key, bytes, is_read=True)
+
+
+@SHARD_GROUP
+async def _stored_group(services: Services, key: Key) -> bytes:
+    values = await services.readers.read(lambda snapshot: snapshot.values_of([key]))
+    return values[key][2] if values and not services.state.erased.closed(key[1]) else b""
+
+
+async def page_group(
+    services: RankServices, placed: BoardWindow, group: str | None, member: str | None
+) -> str | None:
+    """Resolve the `group` and `group_of` of a page. Raises NotRanked if the member has no group."""
+    if member is None:
+        return group
+    name = name_bytes(member, "group_of")
+    if group is None or ":" in group:
+        raise Malformed("requires `group` with the name of a grouping", field="group_of")
+    view = await ranks_within(services, placed, group).member(placed, member, 0)
+    if view.member is not None:
+        return view.group
+    # Without a score, a member has a group but no row.
+    key = placed.space, name, find_grouping(placed.definition.groups, group, "group").slot
+    if (shard := services.shards.of(member)) == services.shards.own:
+        value = await _stored_group(services, key)
+    else:
+        value = await SHARD_GROUP.ask(services.shards, shard, key)
+    if not value:
+        where = f"window {placed.window.id!r} of board {placed.board.name!r}"
+        raise NotRanked(f"group_of: {member[:80]!r} has no {group!r} group in {where}", 0)
+    return group_text(group, value)
 
 
 def add_bands(placed: BoardWindow, view: View, entries: Iterable[RankedEntry]) -> None:
-    """Set the `band` of a view's rows, if its grouping, or else its board, has bands."""
+    """Set the `band` of a view's rows, and in a league their `tier` and `move`."""
     definition = placed.definition
-    bands = definition.bands
-    if view.group is not None:
-        bands = find_grouping(definition.groups, view.group.partition(":")[0], "group").bands
-    if bands:
-        for entry in entries:
-            entry.band = band_of(bands, entry.rank, view.total)
+    if view.group is None:
+        for entry in entries if definition.bands else ():
+            entry.band = band_of(definition.bands or (), entry.rank, view.total)
+        return
+    group = group_of(view.group)
+    grouping = find_grouping(definition.groups, group[0], "group")
+    league = definition.league(grouping)
+    for entry in entries if league or grouping.bands else ():
+        score = 0 if isinstance(entry.score, dict) else entry.score  # columns have no `min_score`
+        place = place_in(group, grouping.bands or (), league, entry.rank, view.total, score)
+        entry.band, entry.tier, entry.move = place.band, place.tier, place.move
 
 
 class GroupSize(msgspec.Struct):
@@ -90,7 +144,7 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
     groups = []
     for value, size in sizes:
         text = value.decode(errors="replace")
-        tier = UNSET if grouping.size is None else text.rpartition("/")[0]
+        tier = UNSET if grouping.size is None else tier_of_division(text)
         groups.append(GroupSize(group_text(grouping.name, value), text, size, tier))
     return GroupsAnswer(
         **about(placed, services.freshness.shown(view.as_of)),

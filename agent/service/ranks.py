@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
+from agent.boards.tiers import Move
 from agent.crdt import body
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
@@ -34,7 +35,7 @@ from agent.service.answers import (
     time_text,
 )
 from agent.service.dispatch import RankContext, RankRead, action
-from agent.service.groups import add_bands, ranks_within
+from agent.service.groups import add_bands, is_league, page_group, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
 from agent.service.services import RankServices
 
@@ -52,8 +53,8 @@ class MemberAnswer(WindowAnswer):
     or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
     entries, and makes `exact` false.
 
-    With `group`, ranks and `total` refer to that group; pass it to a page read. `band` is as in a
-    page's entries.
+    With `group`, ranks and `total` refer to that group; pass it to a page read. `band`, `tier` and
+    `move` are as in a page's entries.
     """
 
     member: str
@@ -72,6 +73,8 @@ class MemberAnswer(WindowAnswer):
     band: str | UnsetType | None = UNSET
     group: str | UnsetType = UNSET
     profile: Profile | UnsetType | None = UNSET
+    tier: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
 
 
 class ShowPage(RankRead):
@@ -81,6 +84,7 @@ class ShowPage(RankRead):
     limit: int = PAGE_DEFAULT
     cursor: str | None = None
     group: str | None = None
+    group_of: str | None = None
 
 
 @action("read", load=Reads.RANKS)
@@ -88,7 +92,8 @@ async def show_page(context: RankContext, request: ShowPage) -> PageAnswer:
     """List a window's members in rank order."""
     services = context.services
     placed = services.window(request.board, request.window)
-    ranks = ranks_within(services, placed, request.group, is_page=True)
+    group = await page_group(services, placed, request.group, request.group_of)
+    ranks = ranks_within(services, placed, group, is_page=True)
     async with services.room_for(request.limit):
         services.overload.check(Reads.RANKS)  # again, because a large page may have waited
         if request.cursor is None:
@@ -276,6 +281,8 @@ def _answer(
         rounded=own.rounded,
         clamped=own.clamped,
         band=own.band,
+        tier=own.tier,
+        move=own.move,
     )
 
 
@@ -338,6 +345,8 @@ def _not_ranked(
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
     if services.state.bans.hides(member.encode(), board):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
+    elif group is not None and is_league(placed, group):
+        error.hint = "a member with a score is seated once the previous window is certified"
     elif placed.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"
     elif others and not placed.counted.series.endless:

@@ -12,6 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from agent.backups.schedule import BackupSchedule
 from agent.finals.certifier import Certifier
+from agent.finals.leagues.loop import Leagues
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.region.counts import SAMPLES_MAX, Sample
@@ -67,6 +68,7 @@ class Services(RankServices, Region):
     auditor: Auditor
     collector: Collector
     certifier: Certifier
+    leagues: Leagues
     redis_scrubber: RedisScrubber
     backups: BackupSchedule
     disk: DiskRoom = field(default_factory=DiskRoom)

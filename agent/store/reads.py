@@ -26,8 +26,8 @@ class Snapshot(LogSnapshot, Protocol):
     def spaces_of(self, prefix: bytes) -> list[bytes]:
         """The spaces that begin with `prefix`, in the order of their bytes."""
 
-    def marked(self, kinds: Iterable[Kind]) -> list[bytes]:
-        """The spaces that have marks of some kinds, in the order of their bytes."""
+    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
+        """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""
 
     def space_after(self, space: bytes) -> bytes | None:
         """The next space in the order of their bytes."""
@@ -64,6 +64,9 @@ class Snapshot(LogSnapshot, Protocol):
         self, space: bytes, member: bytes, prefix: bytes, after: bytes, limit: int
     ) -> list[tuple[bytes, Value]]:
         """The next of a member's cells whose slots begin with `prefix`."""
+
+    def values_of(self, keys: Iterable[Key]) -> dict[Key, Value]:
+        """The values of those cells that exist."""
 
     def totals_of(self, members: Iterable[MemberKey]) -> dict[MemberKey, Total]:
         """The totals of those members that have one."""

@@ -22,6 +22,7 @@ from tallyring.answers import (
     Retracted,
     ScoreRank,
     StoredResult,
+    Tier,
     Window,
     WindowState,
     Written,
@@ -79,6 +80,7 @@ from tallyring.finals import (
     LateEntry,
 )
 from tallyring.importing import Result
+from tallyring.leagues import MemberTier, TierWritten
 from tallyring.moderation import (
     ActiveBan,
     Ban,
@@ -140,6 +142,7 @@ __all__ = [
     "LiveUrl",
     "Malformed",
     "MemberErased",
+    "MemberTier",
     "NoKeys",
     "NotCertified",
     "NotCounted",
@@ -171,6 +174,8 @@ __all__ = [
     "Tally",
     "TallyringError",
     "TieBudget",
+    "Tier",
+    "TierWritten",
     "TooLarge",
     "TooStale",
     "Unauthorized",

@@ -27,6 +27,8 @@ Decoder: TypeAlias = Callable[[Any], object] | None
 Value: TypeAlias = int | Any
 """A returned score: an int, a float on boards with `decimals`, a dict on boards with `columns`."""
 
+Move: TypeAlias = Literal["up", "down"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
@@ -144,6 +146,7 @@ class RankedEntry:
 
     clamped: the score is at the limit of what Redis can store. The true score may lie beyond it,
         and the order among such members may be wrong.
+    tier, move: set in a league's division. `move` applies if the window ends like this.
     """
 
     rank: int
@@ -155,6 +158,8 @@ class RankedEntry:
     clamped: bool = False
     profile: Profile | None = None
     band: str | None = None
+    tier: str | None = None
+    move: Move | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -210,6 +215,8 @@ class Rank(Read):
     clamped: bool = False
     profile: Profile | None = None
     previous: PreviousRank | None = None
+    tier: str | None = None
+    move: Move | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -334,12 +341,25 @@ class Band(TypedDict, total=False):
     bottom_percent: float
 
 
+class Tier(TypedDict, total=False):
+    """One level of a league, and how many members of a full division leave it."""
+
+    name: Required[str]
+    promote: int
+    relegate: int
+    bands: Sequence[Band] | None
+
+
 class Grouping(TypedDict, total=False):
-    """A way to group a board's members. With `size`, values are tiers that have divisions."""
+    """A way to group a board's members. `size` seats them in divisions; `tiers` makes a league."""
 
     name: Required[str]
     size: int | None
     bands: Sequence[Band] | None
+    lock: bool
+    tiers: Sequence[Tier] | None
+    min_score: float | None
+    window: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

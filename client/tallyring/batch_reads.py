@@ -15,7 +15,7 @@ READS_PATH = "/v1/ranks"
 class ReadRequest(TypedDict, total=False):
     """One read: the rank of `member`, the ranks among `members`, or the top `limit` members.
 
-    With `final`, the certified result of `member`.
+    With `final`, the certified result of `member`. With `group_of`, the top of its group.
     """
 
     board: Required[str]
@@ -26,6 +26,7 @@ class ReadRequest(TypedDict, total=False):
     members: Sequence[str]
     limit: int
     group: str | None
+    group_of: str
     profiles: bool
     final: bool
 

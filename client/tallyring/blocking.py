@@ -168,6 +168,11 @@ class Client(Blocking[AsyncClient]):
     profile = waits(AsyncClient.profile)
     profiles = iterates(AsyncClient.profiles)
 
+    set_groups = waits(AsyncClient.set_groups)
+    tier = waits(AsyncClient.tier)
+    set_tier = waits(AsyncClient.set_tier)
+    import_tiers = waits(AsyncClient.import_tiers)
+
     rank = waits(AsyncClient.rank)
     rank_of_score = waits(AsyncClient.rank_of_score)
     top = waits(AsyncClient.top)

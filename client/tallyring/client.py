@@ -5,6 +5,7 @@ from __future__ import annotations
 from tallyring.methods.boards import BoardMethods
 from tallyring.methods.corrections import CorrectionMethods
 from tallyring.methods.finals import FinalMethods
+from tallyring.methods.leagues import LeagueMethods
 from tallyring.methods.moderation import ModerationMethods
 from tallyring.methods.profiles import ProfileMethods
 from tallyring.methods.reads import ReadMethods
@@ -16,6 +17,7 @@ class AsyncClient(
     ReadMethods,
     FinalMethods,
     ProfileMethods,
+    LeagueMethods,
     CorrectionMethods,
     ModerationMethods,
     BoardMethods,

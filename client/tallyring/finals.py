@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from tallyring.answers import Profile, RankedEntry, Value, answer
+from tallyring.answers import Move, Profile, RankedEntry, Value, answer
 from tallyring.errors import refusal
 
 
@@ -19,6 +19,8 @@ class GroupPlace:
     rank: int
     total: int
     band: str | None = None
+    tier: str | None = None
+    move: Move | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +42,8 @@ class FinalEntry:
     rank_uncertain: bool = False
     profile: Profile | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
+    tier: str | None = None
+    move: Move | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +76,8 @@ class FinalRank(FinalVersion):
     profile: Profile | None = None
     group: str | None = None
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
+    tier: str | None = None
+    move: Move | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,6 +25,7 @@ from cluster.chaos.groups import GROUPED, Moves
 from cluster.chaos.histories import History
 from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
 from cluster.chaos.layout import Layout, region_of
+from cluster.chaos.leagues import Season
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
@@ -114,6 +115,7 @@ class Report:
     histories: list[History] = field(default_factory=list)
     renames: Renames = field(default_factory=Renames)
     moves: Moves = field(default_factory=Moves)
+    season: Season = field(default_factory=Season)
     contests: list[Contest] = field(default_factory=list)
     wrong_finals: list[str] = field(default_factory=list)
     struck: dict[Fault, int] = field(default_factory=dict)
@@ -207,6 +209,7 @@ async def _run(
         ring, servers = await _started(layout, folder, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
         await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
+        await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
         readers = {
             region_of(name): await parts.enter_async_context(LocalReader(ring[name]))
             for name in layout.one_agent_per_region
@@ -236,6 +239,7 @@ async def _run(
             sources = [ring[name] for name in layout.one_agent_per_region]
             report.problems += await report.renames.judge(report.ledger, sources)
             report.problems += await report.moves.judge(report.ledger, sources)
+            report.problems += await report.season.judge(report.ledger, sources)
             report.problems += await _judge_readers(ring, readers, report)
         await injector.check_claims("at the end")
         report.problems[:0] = injector.problems
@@ -311,6 +315,7 @@ async def _strike(
             group.create_task(operator.run(until))
         group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
         group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
+        group.create_task(report.season.run(report.ledger, urls(0), options.seed, until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
@@ -551,6 +556,7 @@ def document(report: Report) -> dict[str, Any]:
         "histories": len(report.histories),
         "profiles": len(report.renames.writes),
         "grouped": len(report.moves.entries),
+        "league_windows": len(report.season.played),
         "finals": {
             "contests": len(report.contests),
             "certified": sum(bool(contest.served) for contest in report.contests),

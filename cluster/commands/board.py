@@ -31,6 +31,7 @@ from cluster.commands.terminal import (
     say,
     yes_option,
 )
+from cluster.commands.tier_option import TIER_OPTION, add_tiers
 
 # As in agent/boards/definition.py, which takes long to import.
 RULES = ("sum", "mean", "best", "latest", "distinct", "unique", "trend")
@@ -57,6 +58,7 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
         for option in (
             click.option("--public", is_flag=True, help="Serve the top page without a token."),
             BAND_OPTION,
+            TIER_OPTION,
             click.option(
                 "--best-of", type=int, help="With --keep-results: count only the best N results."
             ),
@@ -71,7 +73,8 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 "--group",
                 "groups",
                 multiple=True,
-                help="Grouping, for example 'country' or 'league,size=30'; repeat for up to four.",
+                help="Grouping, for example 'country', 'clan,lock=true' or"
+                " 'league,size=30,min_score=1'; repeat for up to four.",
             ),
             click.option("--decimals", type=int, help="Decimal places of scores, 0 to 6."),
             click.option(
@@ -135,6 +138,7 @@ def _fields(
         field: _given({end: others.pop(f"{field}_{end}", None) for end in ("min", "max")}) or None
         for field in ("score", "add")
     }
+    tiers = others.pop("tiers", ())
     definition: dict[str, Any] = {"rule": rule, **others}
     definition["grow_only"] = True if grow_only else None
     definition["public"] = True if public else None
@@ -143,6 +147,7 @@ def _fields(
     definition["groups"] = [*map(parse_grouping, others.get("groups", ()))] or None
     definition["rate"] = None if rate is None else _rate(rate)
     definition["results"] = "keep" if keep_results else None
+    add_tiers(definition, tiers)
     add_bands(definition, bands)
     return _given(definition | ranges)
 

@@ -31,9 +31,11 @@ class Places:
             expected = GroupPlace(place.group)  # an old export of one shard has no group ranks
             if is_whole:
                 total = self._totals.setdefault(group, place.total or 0)
-                expected = rewards.place(group, self._ranks.add(group, line.rank), total)
+                expected = rewards.place(
+                    group, self._ranks.add(group, line.rank), total, line.score
+                )
             if place != expected:
-                raise ValueError(f"the rank, total or band in {place.group!r} is wrong")
+                raise ValueError(f"the rank, total, band or move in {place.group!r} is wrong")
 
     def fit(self) -> bool:
         """Whether every group has as many rows as they state."""

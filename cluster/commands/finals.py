@@ -314,7 +314,7 @@ def _other(shown: int, certificate: dict[str, Any]) -> str:
 
 def _rows(answer: dict[str, Any]) -> Table:
     rows = answer["entries"]
-    band = ["band"] if any("band" in row for row in rows) else []
+    band = [name for name in ("band", "move") if any(name in row for row in rows)]
     groupings = sorted({name for row in rows for name in row.get("groups", ())})
     named = any("profile" in row for row in rows)
     made = Table(
@@ -353,7 +353,8 @@ def _place(place: dict[str, Any] | None) -> str:
 
 
 def _rank(place: dict[str, Any]) -> str:
-    band = f" ({safe(place['band'])})" if place.get("band") else ""
+    rewards = ", ".join(safe(place[name]) for name in ("band", "move") if place.get(name))
+    band = rewards and f" ({rewards})"
     return f"{place['rank']} of {place['total']}{band}"
 
 

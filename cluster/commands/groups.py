@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
 from typing import Any
 
 import click
 
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.terminal import Table, safe, say
+
+_SETTINGS: dict[str, Callable[[str], object]] = {
+    "size": int,
+    "lock": {"true": True, "false": False}.__getitem__,
+    "min_score": float,
+    "window": str,
+}
 
 window_option = click.option(
     "--window",
@@ -38,11 +46,18 @@ entry_groups_option = click.option(
 
 
 def parse_grouping(text: str) -> dict[str, Any]:
-    """Parse `NAME` or `NAME,size=N` of a board's definition."""
-    name, has_size, size = text.partition(",size=")
-    if "," in name or (has_size and not size.isdecimal()):
-        raise click.UsageError(f"--group: {text!r} is not NAME or NAME,size=N")
-    return {"name": name} | ({"size": int(size)} if has_size else {})
+    """Parse a grouping of a board's definition: its name, then settings as NAME=VALUE."""
+    name, *settings = text.split(",")
+    grouping: dict[str, Any] = {"name": name}
+    for field, _, value in (setting.partition("=") for setting in settings):
+        try:
+            grouping[field] = _SETTINGS[field](value)
+        except (KeyError, ValueError):
+            raise click.UsageError(
+                f"--group: {text!r} is not NAME or NAME,size=N; the other settings are lock=true,"
+                " min_score=N and window=NAME"
+            ) from None
+    return grouping
 
 
 @click.command(epilog="Example: tallyring groups trophies country")

@@ -1,4 +1,4 @@
-"""`tallyring add`, `score`, `top`, `rank`, `among` and `counter` write and read scores."""
+"""`tallyring add`, `score`, `assign`, `top`, `rank`, `among` and `counter` write and read."""
 
 from __future__ import annotations
 
@@ -82,6 +82,21 @@ def score(
     )
 
 
+@click.command(epilog="Example: tallyring assign trophies ann --group country:DE")
+@click.argument("board")
+@click.argument("member")
+@click.option("--at", help="Event time (RFC 3339). Default: now.")
+@entry_groups_option
+@api_options
+def assign(api: Api, board: str, member: str, at: str | None, groups: object) -> None:
+    """Set MEMBER's groups on BOARD without giving it a score."""
+    if groups is None:
+        raise click.UsageError("specify at least one --group")
+    entry = {"member": member, "at": at, "groups": groups}
+    answer = api.send("POST", f"/v1/boards/{segment(board)}/entries", entry)
+    api.show(answer, lambda: f"{safe(member)}: groups accepted")
+
+
 def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     body = {name: value for name, value in entry.items() if value is not None}
     path = f"/v1/boards/{segment(board)}/entries"
@@ -110,16 +125,18 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
     "--offset", default=0, show_default=True, type=click.IntRange(0), help="Rows to skip."
 )
 @click.option("--group", help="Show only this group, for example country:DE.")
+@click.option("--group-of", help="Show this member's group; --group then names a grouping.")
 @click.option("--live", is_flag=True, help="Stream updates until Ctrl-C.")
 @profiles_option
 @api_options
-def top(
+def top(  # noqa: PLR0913, PLR0917 -- one per option
     api: Api,
     board: str,
     window: str | None,
     limit: int,
     offset: int,
     group: str | None,
+    group_of: str | None,
     live: bool,
     profiles: str | None,
 ) -> None:
@@ -128,6 +145,9 @@ def top(
     if live:
         if offset:
             raise CommandError("--offset cannot be used with --live")
+        if group_of is not None:
+            page = api.get(f"{path}/entries", window=window, group=group, group_of=group_of)
+            group = page["group"]
         _follow(
             api,
             board,
@@ -135,9 +155,8 @@ def top(
             {"window": window, "limit": limit, "group": group, "profiles": profiles},
         )
         return
-    answer = api.get(
-        f"{path}/entries", window=window, limit=limit, offset=offset, group=group, profiles=profiles
-    )
+    query = {"window": window, "group": group, "group_of": group_of, "profiles": profiles}
+    answer = api.get(f"{path}/entries", limit=limit, offset=offset, **query)
     api.show(answer, lambda: _page(board, answer))
 
 
@@ -268,9 +287,9 @@ def _of_window(board: str, answer: dict[str, Any]) -> str:
 def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     with_data = any(line["data"] is not None for line in lines)
     rounds = any("rounded" in line for line in lines)
-    with_bands = any("band" in line for line in lines)
+    rewards = [name for name in ("band", "move") if any(name in line for line in lines)]
     clamps = any("clamped" in line for line in lines)
-    more = [*[""] * clamps, *["band"] * with_bands, *[">rounded"] * rounds, "reached"]
+    more = [*[""] * clamps, *rewards, *[">rounded"] * rounds, "reached"]
     more += ["data"] * with_data
     title += f"; marked scores are {CLAMPED_NOTE}" * clamps
     named = any("profile" in line for line in lines)
@@ -279,7 +298,7 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
         data = data or [""] * with_data
         cells = ["clamped" if "clamped" in line else ""] * clamps
-        cells += [safe(line.get("band") or "")] * with_bands
+        cells += [safe(line.get(name) or "") for name in rewards]
         cells += [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
         made.add_row(
             str(line["rank"]),

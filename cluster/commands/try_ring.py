@@ -98,11 +98,12 @@ Write in one region, read in the other, write with the Python client:
   {python} -c 'from tallyring import Client; print(Client(
     ["{eu}"]).add("trophies", "ann", 30))'
 {install}
-See names, a country, Ada's division, and yesterday's certified rewards:
+See names, a country, Ada's league, and yesterday's certified rewards and moves:
 
   export TALLYRING_URL={us}
   {tallyring} top trophies --profiles --group country:DE
-  {tallyring} rank trophies ada --window day --group league
+  {tallyring} top trophies --window day --group league --group-of ada
+  {tallyring} tier show trophies league ada
   {tallyring} final trophies {finished} --profiles
 
 To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}

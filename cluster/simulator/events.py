@@ -339,7 +339,8 @@ class ShardStep:
     act: a request to a region ("write", "ban", "lift", "erase", "override"), a "split" of its
         shards, a round of background "work" in all regions, or a fault of some of its `shards` for
         some `minutes`: they are "down", "isolate"d from other regions, "detach"ed from shard 0, or
-        "lag" because they read nothing from peers.
+        "lag" because they read nothing from peers. With a league, a request can also set a member's
+        "tier" or "country".
     """
 
     at: int

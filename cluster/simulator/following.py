@@ -24,6 +24,7 @@ class Certifying:
     followed: the windows whose sums have changed since somebody compared them.
     changes, feed_revision: of certificates, and up to where the feed has read them.
     reports: in shard 0, the last ones of the other shards.
+    listeners: also called after each commit.
     granted: in another shard, what shard 0 has let expire.
     """
 
@@ -36,11 +37,14 @@ class Certifying:
     changes: FinalChanges = field(default_factory=FinalChanges)
     feed_revision: Revision | None = None
     reports: list[Report] = field(default_factory=list)
+    listeners: list[Callable[[Commit], object]] = field(default_factory=list)
     granted: dict[bytes, str] = field(default_factory=dict)
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums and `changes`."""
         self.changes.committed(commit)
+        for listener in self.listeners:
+            listener(commit)
         follow(self.pending, commit)
         for outcome in commit.outcomes:
             self.followed |= outcome.late.keys() & self.pending.keys()

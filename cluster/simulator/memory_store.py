@@ -372,10 +372,11 @@ class MemorySnapshot:
         """The spaces that begin with `prefix`, in the order of their bytes."""
         return [space for space in self.spaces() if space.startswith(prefix)]
 
-    def marked(self, kinds: Iterable[Kind]) -> list[bytes]:
-        """The spaces that have marks of some kinds, in the order of their bytes."""
+    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
+        """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""
         wanted = {*kinds}
-        return sorted({m for s, m, slot in self._rows if s == MARKS_SPACE and slot[0] in wanted})
+        marked = {m for s, m, slot in self._rows if s == MARKS_SPACE and slot[0] in wanted}
+        return sorted(space for space in marked if space.startswith(prefix))
 
     def space_after(self, space: bytes) -> bytes | None:
         """The next space in the order of their bytes."""
@@ -438,6 +439,10 @@ class MemorySnapshot:
         """The next of a member's cells whose slots begin with `prefix`."""
         slots = self.slots_of(space, member)
         return [cell for cell in slots if cell[0].startswith(prefix) and cell[0] > after][:limit]
+
+    def values_of(self, keys: Iterable[Key]) -> dict[Key, Value]:
+        """The values of those cells that exist."""
+        return {key: self._rows[key].value for key in keys if key in self._rows}
 
     def totals_of(self, members: Iterable[MemberKey]) -> dict[MemberKey, Total]:
         """The totals of these members, added up from their cells."""

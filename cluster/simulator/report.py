@@ -12,8 +12,10 @@ from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.ending import Ending
 from cluster.simulator.events import Event, told
 from cluster.simulator.faults import MakeDisk
+from cluster.simulator.group_events import has_groups
 from cluster.simulator.rules import WithoutRules, patched
 from cluster.simulator.script import Settings, script_of, settings_of
+from cluster.simulator.shards.leagues import LeagueWorld
 from cluster.simulator.shards.world import ShardedWorld
 from cluster.simulator.sqlite_disk import sqlite_disks
 from cluster.simulator.world import World
@@ -111,8 +113,9 @@ def play(
         make_disk: MakeDisk = partial(agent_type.store_type, omit=settings.omit)
         if settings.sqlite:
             make_disk = stack.enter_context(sqlite_disks())
+        sharded = LeagueWorld if has_groups(settings.seed) else ShardedWorld
         world = (
-            ShardedWorld(settings, make_disk, trace=trace)
+            sharded(settings, make_disk, trace=trace)
             if settings.theme == "shards"
             else World(settings, agent_type, make_disk, trace=trace)
         )

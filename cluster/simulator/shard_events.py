@@ -6,8 +6,11 @@ from random import Random
 from typing import NamedTuple
 
 from agent.boards.definition import Definition
+from agent.boards.groupings import Grouping
+from agent.boards.tiers import Tier
 from agent.boards.windows.spec import WindowSpec
 from cluster.simulator.events import START_MS, Event, ShardStep
+from cluster.simulator.group_events import has_groups
 
 BOARD = "cup"
 REGIONS = ("a", "b", "c")
@@ -29,6 +32,10 @@ WEIGHTS = {
     "lift": 1,
     "erase": 2,
 }
+TIERS = (Tier("low", promote=1), Tier("middle", promote=1, relegate=1), Tier("top", relegate=3))
+LEAGUE = Grouping("league", 3, tiers=TIERS, min_score=2)
+COUNTRY = Grouping("country", lock=True)
+LEAGUE_WEIGHTS = WEIGHTS | {"write": 60, "tier": 3, "country": 10, "override": 2, "ban": 4}
 
 
 class Layout(NamedTuple):
@@ -48,6 +55,7 @@ def layout_of(seed: int) -> Layout:
         order=r.choice(("high", "low")),
         ties=r.choice(("member", "shared")),
         windows=(window,),
+        groups=(LEAGUE, COUNTRY) if has_groups(seed) else None,
     )
     spread = frozenset(region for region in REGIONS if r.random() < 0.3)
     return Layout(r.choice((1, 2, 2, 4)), spread, definition)
@@ -65,7 +73,7 @@ def script_of(seed: int, steps: int) -> list[Event]:
         if unsplit and r.random() < 0.3:
             events.append(ShardStep(at, "split", unsplit.pop(), chance=r.getrandbits(32)))
         else:
-            events.append(step := _step(r, at))
+            events.append(step := _step(r, at, LEAGUE_WEIGHTS if has_groups(seed) else WEIGHTS))
             if step.act == "isolate" and step.minutes and r.random() < 0.5:
                 events += _overrides_during(r, step)
     return sorted(events, key=lambda event: event.at)
@@ -81,14 +89,14 @@ def _overrides_during(r: Random, partition: ShardStep) -> list[ShardStep]:
     ]
 
 
-def _step(r: Random, at: int) -> ShardStep:
-    (act,) = r.choices([*WEIGHTS], [*WEIGHTS.values()])
+def _step(r: Random, at: int, weights: dict[str, int]) -> ShardStep:
+    (act,) = r.choices([*weights], [*weights.values()])
     region, chance = r.choice(REGIONS), r.getrandbits(32)
     if act in FAULTS:
         shards = range(SHARDS_MAX) if r.random() < 0.5 else [r.randrange(r.choice((2, 4)))]
         minutes = r.choice((0, 10, 30, 70))
         return ShardStep(at, act, region, shards=tuple(shards), minutes=minutes, chance=chance)
-    if act == "write":
+    if act in ("write", "tier", "country"):
         return ShardStep(at, act, region, r.choice(MEMBERS), r.randint(1, 3))
     if act in ("work", "override"):
         return ShardStep(at, act, "" if act == "work" else region, chance=chance)

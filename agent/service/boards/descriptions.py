@@ -162,6 +162,8 @@ def _warnings(definition: Definition) -> list[str]:
     warnings = [*band_warnings(definition.bands or ())]
     for index, grouping in enumerate(definition.groups or ()):
         warnings += band_warnings(grouping.bands or (), f"groups[{index}].bands")
+        for at, tier in enumerate(grouping.tiers or ()):
+            warnings += band_warnings(tier.bands or (), f"groups[{index}].tiers[{at}].bands")
     return warnings
 
 

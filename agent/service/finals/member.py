@@ -14,6 +14,7 @@ from agent.boards.catalog import Catalog
 from agent.boards.final_rewards import GroupPlace, Rewards
 from agent.boards.final_rows import FinalRow
 from agent.boards.finals import Certificate
+from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
@@ -45,6 +46,7 @@ class FinalMemberAnswer(msgspec.Struct):
     version, hash: of the final standings.
     rank, total, band: within `group` if one was requested, and otherwise overall.
     band: null if none applies.
+    tier, move: present if `group` is a league.
     groups: its certified rank in each of its groups, if the board had groupings.
     banned: present and true if the member is currently banned. The certified row does not change.
     rank_uncertain, conflict: as in a page of the standings.
@@ -67,6 +69,8 @@ class FinalMemberAnswer(msgspec.Struct):
     banned: bool | UnsetType = UNSET
     profile: Profile | UnsetType | None = UNSET
     rank_uncertain: bool | UnsetType = UNSET
+    tier: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
 
 
 class ShowFinalMember(FinalRequest, kw_only=True):
@@ -176,4 +180,5 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
         place = places[grouping]
         answer.group, answer.band = place.group, place.band or None
         answer.rank, answer.total = place.rank or 0, place.total or 0
+        answer.tier, answer.move = place.tier, place.move
     return answer

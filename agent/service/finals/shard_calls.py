@@ -16,6 +16,7 @@ from agent.store.final_list import Held
 
 @calls.SHARD_SURVEY
 async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
+    services.leagues.surveyed(survey)
     return await services.certifier.report(survey)
 
 

@@ -10,6 +10,7 @@ from msgspec import UNSET, UnsetType
 from agent.boards.final_rewards import Group, GroupPlace, Rewards
 from agent.boards.final_rows import FinalRow
 from agent.boards.score_format import ScoreFormat
+from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
 from agent.entry import Score
 from agent.finals.export_lines import name_of_row
@@ -36,6 +37,7 @@ class FinalEntry(msgspec.Struct):
     member: null if the member was erased, in which case `member_digest` is present.
     banned: present and true if the member is currently banned. The certified row does not change.
     band: present if the board, or the requested grouping, had bands; null if none applies.
+    tier, move: present on the page of a league's division.
     groups: its place in each of its groups. Present on overall pages of a board with groupings.
     rank_uncertain: only in standings that version 0.3 or earlier certified on a sharded ring, if it
         lost the position of an erased row in the same tie. The rank may then have been better.
@@ -51,6 +53,8 @@ class FinalEntry(msgspec.Struct):
     groups: dict[str, GroupPlace] | UnsetType = UNSET
     profile: Profile | UnsetType | None = UNSET
     rank_uncertain: bool | UnsetType = UNSET
+    tier: str | UnsetType = UNSET
+    move: Move | UnsetType | None = UNSET
 
 
 class FinalAnswer(msgspec.Struct):
@@ -137,12 +141,13 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         for number in reader.numbers(group, request.offset, request.limit or PAGE_DEFAULT):
             row = reader.row(number)
             entry = _entry(state, answer.board, row, certificate.score_format)
-            if group is not None:
+            if rewards is not None and group is not None:
                 entry.rank = reader.rank_in(group, row)
-            elif rewards is not None and rewards.groups:
-                entry.groups = reader.places(row, rewards)
-            if rewards is not None:
-                entry.band = rewards.band(entry.rank, answer.total, group and group[0])
+                place = rewards.place(group, entry.rank, answer.total, row.score)
+                entry.band, entry.tier, entry.move = place.band, place.tier, place.move
+            elif rewards is not None:
+                entry.band = rewards.band(entry.rank, answer.total)
+                entry.groups = reader.places(row, rewards) if rewards.groups else UNSET
             answer.entries.append(entry)
 
     await read_list(services, requested, certificate, read)

@@ -85,16 +85,21 @@ class ReadMethods(BaseClient):
         limit: int = 10,
         offset: int = 0,
         group: str | None = None,
+        group_of: str | None = None,
         profiles: bool = False,
         after: Written | str | None = None,
     ) -> Page:
-        """Return the best `limit` members, skipping the first `offset`."""
+        """Return the best `limit` members, skipping the first `offset`.
+
+        With `group_of`, `group` is a grouping's name, and the page is that of this member's group.
+        """
         query = {
             "window": window,
             "profiles": flag(profiles),
             "limit": limit,
             "offset": offset,
             "group": group,
+            "group_of": group_of,
         }
         return answer(
             Page, await self._read(after, "GET", path_of("boards", board, "entries"), query)

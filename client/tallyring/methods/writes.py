@@ -55,6 +55,18 @@ class WriteMethods(BaseClient):
             ack=ack,
         )
 
+    async def set_groups(
+        self,
+        board: str,
+        member: str,
+        groups: Mapping[str, str | None],
+        *,
+        at: datetime | int | None = None,
+        ack: Ack = "local",
+    ) -> Written:
+        """Set a member's groups without giving it a score."""
+        return await self.write(Entry(board, member, groups=groups, **given(at=at)), ack=ack)
+
     async def like(
         self,
         board: str,

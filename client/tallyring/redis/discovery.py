@@ -28,6 +28,7 @@ class BoardIndex(NamedTuple):
     previous: dict[str, dict[str, tuple[int, int]]] | None
     bands: list[dict[str, Any]] | None
     group_bands: dict[str, list[dict[str, Any]]] | None
+    leagues: dict[str, dict[str, Any]] | None
 
     def resolve(self, name: str, now_ms: int) -> str:
         """Convert a window name to the current ID. Any other text is assumed to be an ID."""

@@ -18,6 +18,7 @@ from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
 from tallyring.redis.layout import abbreviated, counter_key, error, watermark_key, window_keys
+from tallyring.redis.leagues import in_league
 from tallyring.redis.merge import MergedRead, Ranking
 from tallyring.redis.profiles import with_profiles
 from tallyring.redis.shards import Shards, Target
@@ -117,6 +118,8 @@ class AsyncReader:
             rounded=own.rounded,
             profile=own.profile,
             band=own.band,
+            tier=own.tier,
+            move=own.move,
             neighbors=entries,
             **fields,
         )
@@ -246,6 +249,10 @@ class AsyncReader:
             for rank, row in ranking
             if read.encoding
         ]
+        if group and (league := (index.leagues or {}).get(group.partition(":")[0])):
+            entries = [
+                in_league(row, league, read.target.group or "", read.total) for row in entries
+            ]
         if profiles:
             entries = await with_profiles(self._connection, index.topology, entries)
         fields = {

@@ -1,7 +1,7 @@
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
-import { ProfileMethods } from "./profiles.js";
+import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
 import type { Schemas, Score, Scored } from "./types.js";
 
@@ -12,7 +12,7 @@ export type Correction = { window?: string; reason?: string; at?: number | strin
 /** The result of retracting a result. Pass it as `after` like any other write. */
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
 
-export class CorrectionMethods extends ProfileMethods {
+export class CorrectionMethods extends LeagueMethods {
   #correctionUs = 0;
 
   /** Remove a member's score from one window, or by default from all open windows. */

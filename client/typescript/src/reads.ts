@@ -55,12 +55,13 @@ export class ReadMethods extends WriteMethods {
     return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
   }
 
-  /** The best `limit` members, skipping the first `offset`. */
+  /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
   async top<S = number>(
     board: string,
-    given: ReadingGroup & { limit?: number; offset?: number } = {},
+    given: ReadingGroup & { limit?: number; offset?: number; groupOf?: string } = {},
   ): Promise<Page<S>> {
-    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
+    const { offset, groupOf } = given;
+    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, group_of: groupOf };
     return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
   }
 

@@ -16,6 +16,7 @@ export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
+export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
 export type { Ban, BanWritten, Erasure, Explanation, Outliers } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";

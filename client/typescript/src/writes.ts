@@ -32,6 +32,16 @@ export class WriteMethods extends BaseClient {
     return this.write<S>({ board, member, score, ...given }, { ack });
   }
 
+  /** Set a member's groups without giving it a score. */
+  setGroups(
+    board: string,
+    member: string,
+    groups: Record<string, string | null>,
+    options: Timed = {},
+  ): Promise<Written> {
+    return this.write({ board, member, groups, at: options.at ?? null }, options);
+  }
+
   /** Record a like on a `distinct` board, or a visit on a `unique` board. */
   like(board: string, member: string, actor: string, options: Timed = {}): Promise<Written> {
     return this.write({ board, member, actor, at: options.at ?? null }, options);

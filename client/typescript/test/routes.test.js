@@ -145,3 +145,19 @@ test("boards and windows", async () => {
   const [, yesterday] = await all(game.windows("b"));
   assert.deepEqual([yesterday.window, yesterday.state], [DAY, "certified"]);
 });
+
+test("leagues", async () => {
+  const tiers = [{ name: "low", promote: 1 }, { name: "high" }];
+  const groups = [{ name: "league", size: 2, tiers }, { name: "country" }];
+  await game.define("cup", { rule: "sum", windows: ["week"], groups });
+  const imported = await game.importTiers("cup", "league", [{ member: "ann", tier: "high" }]);
+  await game.add("cup", "ann", 3);
+  let after = await game.setTier("cup", "league", "ann", "low");
+  const { source } = await game.tier("cup", "league", "ann", { after });
+  assert.deepEqual([imported.changed, source], [1, "administrator"]);
+  const [row] = (await game.top("cup", { group: "league", groupOf: "ann", after })).entries;
+  assert.deepEqual([row.score, row.tier, row.move], [3, "low", "up"]);
+  after = await game.setGroups("cup", "bob", { country: "DE" });
+  const page = await game.top("cup", { group: "country", groupOf: "bob", after });
+  assert.deepEqual([page.group, page.total], ["country:DE", 0]);
+});

@@ -29,6 +29,7 @@ class GroupColumns(NamedTuple):
     groups: Sequence[str] = ()
     divisions: Sequence[str] = ()
     bands: Sequence[str] = ()
+    moves: Sequence[str] = ()
 
     def fields(self, row: Row) -> Row:
         """The exported fields of a row whose `groups` are as in final standings.
@@ -42,6 +43,7 @@ class GroupColumns(NamedTuple):
             "groups": {name: value or None for name, value in (values | tiers).items()},
             "divisions": {name: values[name] or None for name in self.divisions},
             "bands": {name: places[name].get("band") for name in self.bands},
+            "moves": {name: places[name].get("move") for name in self.moves},
         }
         band = {"band": row.get("band")} if self.has_band else {}
         return band | {field: by_name for field, by_name in nested.items() if by_name}
@@ -64,7 +66,12 @@ def live_columns(definition: Mapping[str, Any]) -> GroupColumns:
         bool(definition.get("bands")),
         [each["name"] for each in groupings],
         [each["name"] for each in groupings if each.get("size")],
-        [each["name"] for each in groupings if each.get("bands")],
+        [
+            each["name"]
+            for each in groupings
+            if any(part.get("bands") for part in (each, *each.get("tiers", ())))
+        ],
+        [each["name"] for each in groupings if each.get("tiers")],
     )
 
 
@@ -87,11 +94,14 @@ def final_columns(
     for row in rows if rewards.groups.keys() - plain else ():
         groups = (group_of(place["group"]) for place in row["groups"].values())
         plain.update(name for name, value in groups if not is_division(value))
+    leagues = rewards.leagues or {}
+    tier_bands = {name for name, each in leagues.items() if any(tier.bands for tier in each.tiers)}
     return GroupColumns(
         bool(rewards.bands),
         [*rewards.groups],
         [name for name in rewards.groups if name not in plain],
-        [name for name, bands in rewards.groups.items() if bands],
+        [name for name, bands in rewards.groups.items() if bands or name in tier_bands],
+        [*leagues],
     )
 
 
@@ -105,24 +115,26 @@ def with_groups(
     where = {"board": board, "window": window}
     with closing(temporary_database()) as database:
         database.execute(
-            "CREATE TABLE places (member, grouping, name, band, PRIMARY KEY (member, grouping))"
+            "CREATE TABLE places (member, grouping, name, band, move,"
+            " PRIMARY KEY (member, grouping))"
         )
         for grouping in groupings:
             for page in _group_pages(api, where, grouping):
                 database.executemany(
-                    "REPLACE INTO places VALUES (?, ?, ?, ?)",
+                    "REPLACE INTO places VALUES (?, ?, ?, ?, ?)",
                     [
-                        (row["member"], grouping, page["group"], row.get("band"))
+                        (row["member"], grouping, page["group"], row.get("band"), row.get("move"))
                         for row in page["entries"]
                     ],
                 )
-        query = "SELECT grouping, name, band FROM places WHERE member = :member"
+        query = "SELECT grouping, name, band, move FROM places WHERE member = :member"
         while batch := [*islice(rows, READS_MAX // len(groupings))]:
             unknown = []
             for row in batch:
                 stored = database.execute(query, row)
                 row["groups"] = {
-                    name: {"group": group, "band": band} for name, group, band in stored
+                    name: {"group": group, "band": band, "move": move}
+                    for name, group, band, move in stored
                 }
                 unknown += [(row, name) for name in groupings if name not in row["groups"]]
             reads = [where | {"member": row["member"], "group": name} for row, name in unknown]

@@ -52,7 +52,8 @@ def parts_of(ring: ShardedRing, region: str, space: bytes) -> list[Part] | None:
 
 
 def _part(ring: ShardedRing, node: Node, space: bytes) -> Part:
-    snapshot, state, total = node.disk.snapshot(), node.disk.state(), None
+    assert node.agent is not None
+    snapshot, state, total = node.disk.snapshot(), node.agent.state, None
     placed = state.catalog.placed(space)
     if placed is not None and state.marks.closed_by_any(placed.counted.marks, placed.window.id):
         total = summed(snapshot, placed, state, unpaced).total

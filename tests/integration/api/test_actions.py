@@ -164,6 +164,15 @@ async def use_actors_and_results(call):
     assert (await call("retire_board", board="runs")).retired
 
 
+async def use_leagues(call):
+    league = {"name": "league", "size": 2, "tiers": [{"name": "low"}, {"name": "high"}]}
+    await define(call, "xp", DAILY | {"groups": [league]})
+    where, rows = {"board": "xp", "grouping": "league"}, [{"member": FAR, "tier": "high"}]
+    assert (await call("import_tiers", **where, batch={"tiers": rows})).changed == 1
+    assert (await call("set_tier", **where, member=FAR, choice={"tier": "low"})).changed
+    assert (await call("show_tier", **where, member=FAR)).tier == "low"
+
+
 async def use_profiles(call):
     assert (await call("set_profile", member=FAR, content={"name": "Ann"})).changed
     rows = [{"member": NEAR, "name": "Bob"}, {"member": FAR, "name": "Ann"}]
@@ -242,6 +251,7 @@ async def test_every_action_runs_on_two_shards_and_rejects_restricted_tokens(cal
     await use_profiles(call)
     await use_moderation(call)
     await use_finals(call)
+    await use_leagues(call)
     await use_administration(call)
     assert call.called == ACTIONS.keys()
     assert call.forwarded >= {name for name, each in ACTIONS.items() if hasattr(each, "shard_call")}

@@ -67,7 +67,7 @@ async def agent(tmp_path, monkeypatch):
 
 
 def call_methods(game):
-    for step in (write_and_rank, likes_and_results, profiles, finals, moderation, boards):
+    for step in (write_and_rank, likes_and_results, profiles, finals, moderation, boards, leagues):
         step(game)
 
 
@@ -153,6 +153,21 @@ def boards(game):
     assert game.board("b").windows[0].next_reset == MIDNIGHT
     today, yesterday, _ = game.windows("b")
     assert (today.end, yesterday.window, yesterday.state) == (MIDNIGHT, DAY, "certified")
+
+
+def leagues(game):
+    tiers = [{"name": "low", "promote": 1}, {"name": "high"}]
+    groups = [{"name": "league", "size": 2, "tiers": tiers}, {"name": "country"}]
+    game.define("xp", rule="sum", windows=["week"], groups=groups)
+    assert game.import_tiers("xp", "league", {"ann": "high", "bob": "low"}).imported == 1
+    game.add("xp", "ann", 3)
+    moved = game.set_tier("xp", "league", "ann", "low")
+    assert game.tier("xp", "league", "ann", after=moved).source == "administrator"
+    (row,) = game.top("xp", group="league", group_of="ann", after=moved)
+    assert (row.score, row.tier, row.move) == (3, "low", "up")
+    joined = game.set_groups("xp", "bob", {"country": "DE"})
+    page = game.top("xp", group="country", group_of="bob", after=joined)
+    assert (page.group, page.total) == ("country:DE", 0)
 
 
 async def test_python(agent, monkeypatch):

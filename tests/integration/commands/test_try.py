@@ -141,9 +141,11 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         check_readme(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         top = read.replace("rank trophies ann", "top trophies --window day")
         shell(read.replace("rank trophies ann", "rank trophies ada --profiles"), "Ada Okafor")
-        export, country, division, rewards = league.splitlines()
+        export, country, division, tier, rewards = league.splitlines()
         assert "Finn Lindqvist" in shell(f"{export}; {country}", "Ada Okafor")
-        assert " of 6" in shell(f"{export}; {division}", "league:major/")
+        seat = re.search(r"league:(\w+)/", shell(f"{export}; {division}", "6 members"))
+        assert seat is not None
+        assert f"ada: {seat[1]} (by the window" in shell(f"{export}; {tier}", "ada")
         assert shell(f"{export}; {rewards}", "Ada Okafor").count("gold") == 3
         check_readme_screen(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         ranks = rows(shell(top, "day:"))

@@ -1,0 +1,134 @@
+"""Runs the league keeper in an agent, and serves shard 0's lists to it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TypeVar
+
+from agent.background_loop import BackgroundLoop
+from agent.errors import Unavailable
+from agent.finals.leagues.keeper import Keeper
+from agent.finals.leagues.moves import Decision, Moves, MovesQuery, decisions_in, moves_in
+from agent.finals.shard_calls import Survey
+from agent.finals.supply import Need, Supply
+from agent.region.shard_client import ShardCall, Shards
+from agent.replica.operation import Operation
+from agent.replica.state import State
+from agent.store.commit_queue import CommitQueue
+from agent.store.committer import Commit
+from agent.store.job import Job, run_job
+from agent.store.pace import Pace
+from agent.store.readers import Readers
+from agent.store.reads import Snapshot
+
+Result = TypeVar("Result")
+
+CHECK_S = 1.0  # for unreachable peers; only while a board has a league
+
+SHARD_DECISIONS: ShardCall[tuple[bytes, bytes], list[Decision]]
+SHARD_DECISIONS = ShardCall("league_decisions", tuple[bytes, bytes], list[Decision])
+SHARD_MOVES: ShardCall[MovesQuery, Moves] = ShardCall("league_moves", MovesQuery, Moves)
+
+
+class Leagues:
+    """The keeper's `Host` in an agent.
+
+    Args:
+        readers: of its own.
+    """
+
+    def __init__(
+        self,
+        queue: CommitQueue,
+        readers: Readers,
+        shards: Shards,
+        supply: Supply,
+        now_ms: Callable[[], int],
+        unreachable: Callable[[], Collection[str]],
+    ) -> None:
+        self._queue, self._readers, self._shards, self._supply = queue, readers, shards, supply
+        self._now_ms, self._unreachable = now_ms, unreachable
+        self.shard, self.shards = shards.own, shards.count
+        self._lists, self._pace = readers.store.lists, Pace()
+        self._surveyed: object = None
+        self._keeper = Keeper(self)
+        self._loop = BackgroundLoop("leagues", self._turn, retry_s=CHECK_S)
+
+    async def run(self) -> None:
+        """Keep the leagues until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._readers.watch())
+            tasks.create_task(self._loop.run())
+
+    def committed(self, commit: Commit) -> None:
+        """Wake the loop if a commit has made work for it."""
+        if self._keeper.committed(commit):
+            self._loop.wake()
+
+    def surveyed(self, survey: Survey) -> None:
+        """Wake the loop if shard 0 has begun or finished certifying a window."""
+        if self._surveyed != (now := (survey.pending, survey.lists)) and self._keeper.has_leagues:
+            self._surveyed, self._keeper.is_due = now, True
+            self._loop.wake()
+
+    async def _turn(self) -> float | None:
+        if not self._keeper.has_leagues:
+            return None
+        self._pace = Pace()
+        await self._keeper.turn()
+        return CHECK_S
+
+    def state(self) -> State:
+        """See `Host`."""
+        return self._queue.state
+
+    def now_ms(self) -> int:
+        """See `Host`."""
+        return self._now_ms()
+
+    def steady_s(self) -> float:
+        """See `Host`."""
+        return time.monotonic()
+
+    def unreachable(self) -> Collection[str]:
+        """See `Host`."""
+        return self._unreachable()
+
+    async def read(self, function: Callable[[Snapshot], Result]) -> Result:
+        """See `Host`."""
+        return await self._readers.read(function)
+
+    async def submit(self, operation: Operation) -> None:
+        """See `Host`."""
+        await self._queue.submit(operation)
+
+    async def rest(self) -> None:
+        """See `Host`."""
+        await self._pace.rest()
+
+    async def decisions(self, prefix: bytes, after: bytes) -> list[Decision]:
+        """Raises `busy` if shard 0 does not respond."""
+        if self.shard:
+            return await SHARD_DECISIONS.ask(self._shards, 0, (prefix, after))
+        return await self._readers.read(
+            partial(decisions_in, prefix=prefix, after=after, lists_of=self._lists.of)
+        )
+
+    async def moves(self, query: MovesQuery) -> Moves:
+        """Raises `busy` if shard 0 does not respond, or while its list is missing or corrupt."""
+        try:
+            if self.shard:
+                return await SHARD_MOVES.ask(self._shards, 0, query)
+            return await run_job(partial(self._read_moves, query))
+        except ValueError:
+            self._supply.request(query.held, Need.CURRENT)
+            raise Unavailable("busy", "the final standings are being fetched") from None
+        finally:
+            self._pace = Pace()  # the job has rested by itself
+
+    def _read_moves(self, query: MovesQuery, job: Job) -> Moves:
+        with self._lists.open(query.held) as reader:
+            return moves_in(reader, query, job.rest)

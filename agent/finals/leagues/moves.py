@@ -1,0 +1,96 @@
+"""What shard 0 tells every shard about a league's certified windows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from agent.boards.finals import kind_in
+from agent.crdt.slot import Kind
+from agent.shards import shard_of
+from agent.store.final_list import Held, ListReader, Paced
+from agent.store.finals import final_in
+from agent.store.reads import Snapshot
+
+PACE_ROWS = 10
+
+
+class Decision(NamedTuple):
+    """The certified version of a window that is in force.
+
+    replaced: the window's other lists that shard 0 has. lacks_lists: whether there are more.
+    is_revising: whether another version is being made.
+    """
+
+    version: int
+    current: Held
+    replaced: list[Held]
+    lacks_lists: bool
+    is_revising: bool
+
+
+class MovesQuery(NamedTuple):
+    """The members of one shard among `limit` rows of a list."""
+
+    held: Held
+    grouping: str
+    offset: int
+    limit: int
+    shard: int
+    shards: int
+
+
+class Moved(NamedTuple):
+    """A row's number and member, the tier that it played in, and its next one."""
+
+    number: int
+    member: bytes
+    played: str
+    following: str
+
+
+class Moves(NamedTuple):
+    """The response to a `MovesQuery`. `end` is the offset to continue at."""
+
+    rows: list[Moved]
+    end: int
+
+
+def decisions_in(
+    snapshot: Snapshot, prefix: bytes, after: bytes, lists_of: Callable[[bytes], Collection[bytes]]
+) -> list[Decision]:
+    """The certified windows of a series that follow the space `after`, oldest first."""
+    decisions = []
+    for space in snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix):
+        if space <= after:
+            continue
+        final = final_in(snapshot, space)
+        if (current := final.in_force) is None:
+            continue
+        others = {each.hash: each.members for each in final.lists if each.hash != current.hash}
+        replaced = [Held(space, *each) for each in others.items() if each[0] in lists_of(space)]
+        held = Held(space, current.hash, current.members)
+        lacks_lists, is_revising = len(replaced) < len(others), not final.certified_by(())
+        decisions.append(Decision(current.version, held, replaced, lacks_lists, is_revising))
+    return decisions
+
+
+def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
+    """Read moves by the rules that were certified with the list. Raises ValueError if corrupt."""
+    rewards, rows = reader.summary.header.rewards, []
+    league = rewards and rewards.league(query.grouping)
+    if rewards is None or league is None:
+        return Moves([], query.held.members)
+    numbers = reader.numbers(None, query.offset, query.limit)
+    for number in numbers:
+        if number % PACE_ROWS == 0:
+            pace()
+        row = reader.row(number)
+        division = (row.groups or {}).get(query.grouping)
+        if division and row.member and shard_of(row.member, query.shards) == query.shard:
+            group = query.grouping, division
+            rank, total = reader.rank_in(group, row), reader.index.size(group)
+            place = rewards.place(group, rank, total, row.score)
+            played = place.tier or ""
+            rows.append(Moved(number, row.member, played, league.after(played, place.move or None)))
+    return Moves(rows, query.offset + len(numbers))

@@ -1,0 +1,153 @@
+"""The cost of a league: write throughput, and seating a new window's early players."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from agent.crdt import group
+from agent.crdt.cell import Row, row_of
+from agent.crdt.slot import Kind, slot_of_name
+from agent.entry import rfc3339
+from bench import finals, requests, workload
+from bench.background import MixLoad
+from bench.figures import Aim, Figure
+from bench.groups import FILL_BATCH, PLAIN, ROUNDS, Variant
+from bench.load import Clients, Load, LoadError
+from bench.scale import FULL, Scale
+from bench.workload import BATCH, BOARD, CONNECTIONS, SEASON, call, rank_lag_s
+from cluster.local_ring.agent import LocalAgent
+
+SIZE, DAY_MS = 30, 86_400_000
+LEAGUE = {
+    "name": "league",
+    "size": SIZE,
+    "min_score": 1,
+    "tiers": [
+        {"name": "bronze", "promote": 10},
+        {"name": "silver", "promote": 7, "relegate": 5},
+        {"name": "gold", "relegate": 5},
+    ],
+}
+EARLY_EVERY = 10  # one player in so many plays before the previous window is certified
+MIX_S_MIN = 5.0
+POLL_S = 0.25
+
+
+async def leagues(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure writes against a board without groups, then the change of windows."""
+    for scenario in (_writes, _seating):
+        async with AsyncExitStack() as stack:
+            figures = await scenario(stack, folder / scenario.__name__, scale)
+        for figure in figures:
+            yield figure
+
+
+def _weekly(name: str, days_ago: int, **options: str) -> dict[str, Any]:
+    start = rfc3339(time.time_ns() // 10**9 * 1000 - days_ago * DAY_MS)
+    return {"rule": "sum", "windows": [{"name": name, "start": start, "every": "7d", **options}]}
+
+
+async def _enter(agent: LocalAgent, board: str, numbers: range) -> float:
+    """Give these players a score; returns the seconds that took."""
+    began_s = time.monotonic()
+    for first in range(0, len(numbers), FILL_BATCH):
+        part = numbers[first : first + FILL_BATCH]
+        entries = [{"member": requests.member(n), "add": 1 + n % 9_973} for n in part]
+        await call(f"{agent.url}/v1/boards/{board}/entries", "POST", {"entries": entries})
+    return time.monotonic() - began_s
+
+
+async def _writes(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Figure]:
+    members, clients = scale.population, stack.enter_context(Clients())
+    agents, first = dict[str, LocalAgent](), dict[str, tuple[float, ...]]()
+    for name, groups in ((PLAIN, []), ("league", [LEAGUE])):
+        definition = _weekly(SEASON["name"], 1) | {"groups": groups}
+        ring = await workload.start_ring(stack, folder / str(len(groups)), ("bench",), definition)
+        agent = agents[name] = ring["bench"]
+        first[name] = (
+            members / (await _enter(agent, BOARD, range(members)) + await rank_lag_s(agent)),
+        )
+        await workload.flushed(agent)
+    rates: dict[str, list[float]] = {name: [] for name in agents}
+    for seed, (name, agent) in enumerate([*agents.items()] * ROUNDS):
+        results = Variant([]).results
+        load = Load(results, (members, seed), CONNECTIONS[BATCH], tolerates_busy=True, again=False)
+        driven = await clients.drive(load.at(agent.port, 2 * scale.seconds))
+        rates[name].append(driven.requests * BATCH / (driven.seconds + await rank_lag_s(agent)))
+        await workload.flushed(agent)
+    league, plain = tuple(rates["league"]), {PLAIN: tuple(rates[PLAIN])}
+    return [
+        Figure(
+            f"batched results, league of {members:,}", "results/s", league, Aim(0.6), plain, PLAIN
+        ),
+        Figure("first entries, which take seats", "entries/s", first.pop("league"), beside=first),
+    ]
+
+
+def _played_rows(window: str, members: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
+    """Yield a score and a seat for each member in a window."""
+    slot = slot_of_name(Kind.SEAT, "league")
+    for number, row in enumerate(finals.score_rows([window], members, database, owns)):
+        division = group.division_name(b"bronze", row.inc, 1 + number // SIZE)
+        yield row
+        yield row_of((*row[:2], slot, *group.seat(division, row.minor), row.inc, row.seq))
+
+
+async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Figure]:
+    members, players = scale.population, min(scale.mix_population, FULL.mix_population)
+    early = range(0, members, EARLY_EVERY)
+    ring = await workload.start_ring(stack, folder, (finals.AGENT,))
+    agent = ring[finals.AGENT]
+    url, previous = f"{agent.url}/v1/boards/{finals.BOARD}", "previous:season:week"
+    definition = _weekly("season:week", 8, grace="0s", keep="1s") | {"groups": [LEAGUE]}
+    await call(url, "PUT", definition | {"groups": []})
+    await _enter(agent, finals.BOARD, early)
+    await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
+    await ring.stop(finals.AGENT)
+    await workload.fill_shards(agent, partial(_played_rows, previous, members))
+    await ring.start(finals.AGENT, workload.START_S)
+    await call(url, "PUT", definition)  # only now, so that the early players wait
+    await workload.drain(agent)
+
+    async def seated() -> int:
+        total, query = 0, ""
+        while True:
+            page = await call(f"{url}/groups/league?limit=1000{query}")
+            total += sum(each["size"] for each in page["groups"])
+            if page["next"] is None:
+                return total
+            query = f"&cursor={page['next']}"
+
+    if await seated():
+        raise LoadError("players were seated before the previous window was certified")
+    await ring.stop(finals.AGENT)
+    await finals.start_closing(ring)
+    async with asyncio.timeout(workload.START_S):
+        while not (await call(f"{agent.url}/v1/finals?board={finals.BOARD}"))["finals"]:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+    certified_s, load = (
+        time.monotonic(),
+        MixLoad(agent, players, scale.rate or finals.RESULTS_PER_S),
+    )
+
+    async def all_seated() -> float:
+        while await seated() < len(early):  # noqa: ASYNC110 -- another process
+            await asyncio.sleep(max(POLL_S, members / 500_000))
+        return time.monotonic() - certified_s
+
+    async with asyncio.timeout(workload.START_S), asyncio.TaskGroup() as tasks:
+        seating = tasks.create_task(all_seated())
+        async with load.running():
+            began_s = time.monotonic()
+            await asyncio.gather(seating, asyncio.sleep(MIX_S_MIN))
+            load.intervals["game mix during seating"] = began_s, time.monotonic()
+    name = (
+        f"from the certification of {members:,} rows until {len(early):,} early players are seated"
+    )
+    return [Figure(name, "s", (seating.result(),)), *load.figures]

@@ -1,0 +1,148 @@
+"""`tallyring tier` shows, sets and imports the tiers of a league's members."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import click
+
+from cluster.commands.api import Api, api_options, segment
+from cluster.commands.table_options import apostrophes_option, quotes_option
+from cluster.commands.terminal import CommandError, dry_run_option, plural, safe, say
+
+BATCH_ROWS = 5_000
+ERRORS_SHOWN_MAX = 10
+_SOURCES = {
+    "result": "by the window that ended at {since}",
+    "administrator": "set by an administrator",
+    "default": "the first tier",
+}
+
+
+@click.group()
+def tier() -> None:
+    """Manage the tiers of a league's members."""
+
+
+@tier.command(epilog="Example: tallyring tier show xp league ann")
+@click.argument("board")
+@click.argument("league")
+@click.argument("member")
+@api_options
+def show(api: Api, board: str, league: str, member: str) -> None:
+    """Show MEMBER's tier in the grouping LEAGUE of BOARD."""
+    answer = api.get(f"{_path(board, league)}/{segment(member)}")
+    source = _SOURCES[answer["source"]].format_map(answer)
+    pending = "; an earlier window may still change it" if answer["pending"] else ""
+    api.show(answer, lambda: f"{safe(member)}: {safe(answer['tier'])} ({source}){pending}")
+
+
+@tier.command("set", epilog="Example: tallyring tier set xp league ann gold")
+@click.argument("board")
+@click.argument("league")
+@click.argument("member")
+@click.argument("name", metavar="TIER")
+@api_options
+def set_tier(api: Api, board: str, league: str, member: str, name: str) -> None:
+    """Set MEMBER's tier. If it has a seat in the current window, it moves with its score."""
+    answer = api.send("PUT", f"{_path(board, league)}/{segment(member)}", {"tier": name})
+    api.show(answer, lambda: f"{safe(member)}: {safe(name)}")
+
+
+@tier.command(
+    "import",
+    short_help="Import tiers from a file.",
+    epilog="Example: tallyring tier import xp league tiers.csv",
+)
+@click.argument("board")
+@click.argument("league")
+@click.argument("source")
+@click.option("--member-column", default="member", show_default=True, help="Column of member IDs.")
+@click.option("--tier-column", default="tier", show_default=True, help="Column of tiers.")
+@click.option(
+    "--spaces",
+    type=click.Choice(["trim", "keep"]),
+    help="How to treat spaces around IDs and tiers in CSV. Default: reject them.",
+)
+@quotes_option
+@apostrophes_option
+@dry_run_option
+@api_options
+def import_tiers(
+    api: Api, board: str, league: str, source: str, dry_run: bool, **options: Any
+) -> None:
+    """Import tiers from SOURCE: a CSV or JSON file, or - for stdin.
+
+    The whole source is validated before anything is written. If a member occurs twice, its last
+    row counts. Run an interrupted import again to finish it.
+    """
+    from cluster.commands.transfer.retries import with_retries
+
+    groupings = api.get(f"/v1/boards/{segment(board)}")["definition"].get("groups", ())
+    names = [
+        t["name"] for each in groupings if each["name"] == league for t in each.get("tiers", ())
+    ]
+    if not names:
+        raise CommandError(f"board {board!r} has no grouping {league!r} with tiers")
+    tiers, counts = _read(source, names, options), Counter(changed=0, unchanged=0, erased=0)
+    rows = ({"member": member, "tier": name} for member, name in tiers.items())
+    while not dry_run and (batch := list(islice(rows, BATCH_ROWS))):
+        answer = with_retries(partial(api.send, "POST", _path(board, league), {"tiers": batch}))
+        erased = len(answer["refused"])
+        counts.update(changed=answer["changed"], unchanged=answer["unchanged"], erased=erased)
+    total = plural(len(tiers), "tier")
+    text = f"imported {total}: " + ", ".join(f"{n:,} {name}" for name, n in counts.items() if n)
+    if dry_run:
+        text = f"read {total}, all valid\nNothing was changed."
+    api.show({"dry_run": dry_run, "rows": len(tiers), **counts}, lambda: text)
+
+
+def _read(source: str, names: list[str], options: dict[str, Any]) -> dict[str, str]:
+    """The last tier of each member. Raises CommandError if any row is invalid."""
+    from agent.entry import check_in_path, name_bytes
+    from agent.errors import Refused
+    from cluster.tables.records import Field, InputError, rereadable
+    from cluster.tables.table import Conventions, Table
+
+    fields = {
+        name: Field((options.pop(f"{name}_column"),), option=f"--{name}-column")
+        for name in ("member", "tier")
+    }
+    tiers, errors, known = dict[str, str](), list[InputError](), {name: name for name in names}
+    try:
+        with rereadable(Path(source)) as (path, shown):
+            table = Table(path, fields, Conventions(**options), shown)
+            for record in table.records:
+                try:
+                    member, name = table.text(record, "member"), table.text(record, "tier")
+                    check_in_path(name_bytes(member), "member")
+                except InputError as error:
+                    errors.append(error)
+                except Refused as error:
+                    errors.append(table.error(record, "member", error.text))
+                else:
+                    if name in known:
+                        tiers[member] = known[name]
+                    else:
+                        cause = f"{name[:40]!r} is not one of {', '.join(names)}"
+                        errors.append(table.error(record, "tier", cause))
+    except InputError as error:
+        raise CommandError(safe(str(error))) from None
+    if errors:
+        heading = f"{plural(len(errors), 'invalid row')}; nothing was imported"
+        raise CommandError(
+            "\n  ".join([heading, *(safe(str(e)) for e in errors[:ERRORS_SHOWN_MAX])])
+        )
+    if not tiers:
+        raise CommandError("the source contains no rows; nothing was imported")
+    for warning in table.warnings.values():
+        say(f"warning: {safe(warning)}", err=True)
+    return tiers
+
+
+def _path(board: str, league: str) -> str:
+    return f"/v1/boards/{segment(board)}/groups/{segment(league)}/tiers"
