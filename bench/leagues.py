@@ -121,7 +121,7 @@ async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Fi
             page = await call(f"{url}/groups/league?limit=1000{query}")
             total += sum(each["size"] for each in page["groups"])
             if page["next"] is None:
-                return total
+                return int(total)
             query = f"&cursor={page['next']}"
 
     if await seated():

@@ -28,7 +28,7 @@ def test_seats_moves_and_tiers_match_the_oracle():
     for seed in SEEDS:
         report = simulate(seed, theme="shards")
         assert not report.problems, report.command
-        seen.update(report.seen)
+        seen.update(report.faults)
     assert SITUATIONS - {*+seen} == set()
 
 

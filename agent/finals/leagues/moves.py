@@ -78,7 +78,7 @@ def decisions_in(
 def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
     """Read moves by the rules that were certified with the list. Raises ValueError if corrupt."""
     rewards, rows = reader.summary.header.rewards, []
-    league = rewards and rewards.league(query.grouping)
+    league = None if rewards is None else rewards.league(query.grouping)
     if rewards is None or league is None:
         return Moves([], query.held.members)
     numbers = reader.numbers(None, query.offset, query.limit)

@@ -1,6 +1,6 @@
-// Made by `make typescript` from 51ca099d8cf06f6f
+// Made by `make typescript` from f814a4f6bf087f83
 import { type Imported, type Rows } from "./importing.js";
-import { ProfileMethods } from "./profiles.js";
+import { LeagueMethods } from "./leagues.js";
 import type { Schemas, Score, Scored } from "./types.js";
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
@@ -17,7 +17,7 @@ export type Correction = {
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
     region: string;
 };
-export declare class CorrectionMethods extends ProfileMethods {
+export declare class CorrectionMethods extends LeagueMethods {
     #private;
     /** Remove a member's score from one window, or by default from all open windows. */
     removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;

@@ -1,10 +1,10 @@
-// Made by `make typescript` from 51ca099d8cf06f6f
+// Made by `make typescript` from f814a4f6bf087f83
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { importRows } from "./importing.js";
-import { ProfileMethods } from "./profiles.js";
+import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
-export class CorrectionMethods extends ProfileMethods {
+export class CorrectionMethods extends LeagueMethods {
     #correctionUs = 0;
     /** Remove a member's score from one window, or by default from all open windows. */
     async removeScore(board, member, options = {}) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 528eff33697ecc60
+// Made by `make typescript` from e41d268518c21a11
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
@@ -39,10 +39,11 @@ export declare class ReadMethods extends WriteMethods {
     rank<S = number>(board: string, member: string, given?: RankReading): Promise<Rank<S>>;
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
-    /** The best `limit` members, skipping the first `offset`. */
+    /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
     top<S = number>(board: string, given?: ReadingGroup & {
         limit?: number;
         offset?: number;
+        groupOf?: string;
     }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
     pages<S = number>(board: string, given?: ReadingGroup & {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 528eff33697ecc60
+// Made by `make typescript` from e41d268518c21a11
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
@@ -17,9 +17,10 @@ export class ReadMethods extends WriteMethods {
         const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
         return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
     }
-    /** The best `limit` members, skipping the first `offset`. */
+    /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
     async top(board, given = {}) {
-        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset: given.offset };
+        const { offset, groupOf } = given;
+        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, group_of: groupOf };
         return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from f154e1ac60cabf41
+// Made by `make typescript` from 99d259f3dec464d1
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -16,6 +16,7 @@ export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
+export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
 export type { Ban, BanWritten, Erasure, Explanation, Outliers } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";

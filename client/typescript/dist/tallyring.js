@@ -1,4 +1,4 @@
-// Made by `make typescript` from f154e1ac60cabf41
+// Made by `make typescript` from 99d259f3dec464d1
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cf1de9925033abba
+// Made by `make typescript` from cf382601c566d1c7
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
@@ -16,6 +16,8 @@ export declare class WriteMethods extends BaseClient {
     add<S = number>(board: string, member: string, amount?: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
     score<S = number>(board: string, member: string, score: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
+    /** Set a member's groups without giving it a score. */
+    setGroups(board: string, member: string, groups: Record<string, string | null>, options?: Timed): Promise<Written>;
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
     like(board: string, member: string, actor: string, options?: Timed): Promise<Written>;
     /** Remove a like. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cf1de9925033abba
+// Made by `make typescript` from cf382601c566d1c7
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -13,6 +13,10 @@ export class WriteMethods extends BaseClient {
     /** Report a member's result on a `best` or `latest` board. */
     score(board, member, score, { ack, ...given } = {}) {
         return this.write({ board, member, score, ...given }, { ack });
+    }
+    /** Set a member's groups without giving it a score. */
+    setGroups(board, member, groups, options = {}) {
+        return this.write({ board, member, groups, at: options.at ?? null }, options);
     }
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
     like(board, member, actor, options = {}) {

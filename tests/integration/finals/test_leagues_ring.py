@@ -11,7 +11,7 @@ from tallyring import Entry, NotRanked, TallyringError
 
 from cluster.expected_leagues import ExpectedLeague, Seated, expected_moves
 from cluster.local_ring.ring import SHARDS
-from cluster.testing import Ring
+from cluster.testing.ring import Ring
 
 LEAGUE = {
     "name": "league",
@@ -48,7 +48,8 @@ def until(read):
 def disqualify(game, window, member):
     """Remove a member from a certified window."""
     game.ban(member, board="xp", reason="cheating")
-    game.request("POST", f"/v1/boards/xp/windows/{window}/certify", {"reason": "cheating"})
+    revision = {"reason": "cheating", "revise": True}
+    game.request("POST", f"/v1/boards/xp/windows/{window}/certify", revision)
 
 
 class Season:

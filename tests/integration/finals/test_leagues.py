@@ -1,0 +1,134 @@
+"""Leagues on one region with two shards: the guides' recipes, exports, waiting and expiry."""
+
+import json
+import shlex
+from datetime import UTC, datetime
+
+import pytest
+from click.testing import CliRunner
+from tallyring import Entry, Malformed, MemberErased, NotRanked
+from tallyring.redis import Reader
+
+from cluster.cli import main
+from cluster.testing.ring import Ring
+from tests.integration.finals.test_leagues_ring import until
+from tests.unit.documents import fences, page
+
+TIERS = [{"name": "low", "promote": 1}, {"name": "high", "relegate": 3}]
+LEAGUE = {"name": "league", "size": 3, "tiers": TIERS}
+
+
+@pytest.fixture(scope="module")
+def ring():
+    settings = {"ring": {"shards": 2}, "keeping": {"interval_s": 0.1}}
+    with Ring(("eu",), now=datetime(2027, 3, 10, 12, tzinfo=UTC), settings=settings) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def game(ring):
+    return ring.client(timeout_s=30)
+
+
+@pytest.fixture
+def cli(ring):
+    def run(line, stdin=None, exit_code=0):
+        result = CliRunner().invoke(
+            main, shlex.split(line), stdin, {"TALLYRING_URL": ring.url("eu")}
+        )
+        assert result.exit_code == exit_code, result.output
+        ring.converge()
+        return result.output
+
+    return run
+
+
+def run_script(cli, script):
+    """Run the commands of a guide; returns their output."""
+    output = ""
+    for line in script.replace("\\\n", "").splitlines():
+        printed, _, command = line.rpartition(" | ")
+        stdin = printed and shlex.split(printed)[1].replace("\\n", "\n")
+        output += cli(command.removeprefix("tallyring "), stdin)
+    return output
+
+
+def test_league_guide(ring, game, cli, capsys, tmp_path):
+    start, grouping, division, tiers = (
+        each.body for each in fences(page("docs/guides/leagues.md"))
+    )
+    assert "ann: bronze (the first tier)\n" in run_script(cli, start)
+    assert game.board("xp").definition["groups"] == [json.loads(grouping)]
+    exec(division, {"game": game})  # noqa: S102 -- the guide's example
+    assert "ann 30 bronze" in capsys.readouterr().out
+    assert "imported 2 tiers: 2 changed" in run_script(cli, tiers)
+    assert "'Gold' is not one of" in cli("tier import xp league -", "member,tier\nx,Gold\n", 1)
+    with pytest.raises(Malformed):
+        game.import_tiers("xp", "league", {"x": "gold", "y": "Gold"})
+    assert game.tier("xp", "league", "x").source == "default"
+
+    game.add("xp", "cy", 5)
+    ring.converge()
+    with Reader(ring.redis_url("eu"), clock=ring.clock) as direct:
+        for source in (game, direct):
+            ann, cy = (source.rank("xp", member, group="league") for member in ("ann", "cy"))
+            assert (ann.tier, ann.move, ann.band, ann.score) == ("gold", None, "champion", 30)
+            assert [(r.tier, r.move) for r in source.top("xp", group=cy.group)] == [
+                ("silver", "up")
+            ]
+    cli(f"board export xp --window week --output {tmp_path}/live.csv")
+    header, *rows = (tmp_path / "live.csv").read_text().splitlines()
+    assert (header.endswith("bands.league,moves.league"), rows[-1].endswith(",up")) == (True, True)
+
+    ring.advance(days=7)
+    cy = until(lambda: game.final_rank("xp", "previous:week", "cy", group="league"))
+    assert (cy.tier, cy.move, cy.groups["league"].move) == ("silver", "up", "up")
+    assert [row.move for row in game.final_top("xp", cy.window, group=cy.group)] == ["up"]
+    until(lambda: game.tier("xp", "league", "cy").tier == "gold")
+    export = tmp_path / "final.jsonl"
+    assert "are valid" in cli(f"final xp {cy.window} --output {export}")
+    export.write_text(export.read_text().replace('"move":"up"', '"move":null', 1))
+    assert "move" in cli(f"final verify {export}", exit_code=1)
+    cli("board retire xp --yes")
+
+
+def test_groups_guide(game, cli):
+    start, unscored = (each.body for each in fences(page("docs/guides/groups.md")))
+    run_script(cli, start)
+    assert "country:DE: 1 member" in run_script(cli, unscored)
+    after = game.add("xp", "bob", 40, groups={"country": "US"})
+    mine = {"board": "xp", "group": "country", "group_of": "bob"}
+    reads = [mine, mine | {"group_of": "nobody"}, mine | {"member": "bob"}, mine | {"group": None}]
+    own, *errors = game.read(reads, after=after)
+    assert (own.group, [row.member for row in own]) == ("country:DE", ["bob", "ann"])
+    assert [error.code for error in errors] == ["not_ranked", "malformed", "malformed"]
+
+
+def test_tiers_outlive_empty_and_expired_windows_and_end_with_erasure(ring, game):
+    windows = ["all", {"name": "day", "grace": "3d", "keep": "1d"}]
+    game.define("daily", rule="best", windows=windows, groups=[LEAGUE])
+    for _ in range(3):  # all three days are open, so the later two wait for their tiers
+        game.write(Entry("daily", "zoe", score=5))
+        ring.advance(days=1)
+    with pytest.raises(NotRanked):
+        game.rank("daily", "zoe", window="previous:day", group="league")
+    with pytest.raises(Malformed):
+        game.rank("daily", "zoe", group="league")
+    ring.advance(days=30)
+    finals = until(lambda: len(feed := game.finals(board="daily").finals) == 3 and feed)
+    places = [game.final_rank("daily", each.window, "zoe", group="league") for each in finals]
+    moves = [(place.tier, place.move) for place in places]
+    assert moves == [("low", "up"), ("high", "down"), ("low", "up")]
+
+    def tier_played(member):
+        return game.rank("daily", member, window="day", group="league").tier
+
+    game.score("daily", "zoe", 1)
+    assert until(lambda: tier_played("zoe")) == "high"
+    game.set_score("daily", "yan", 7, reason="support")
+    assert until(lambda: tier_played("yan")) == "low"
+    game.erase("zoe")
+    with pytest.raises(MemberErased):
+        game.tier("daily", "league", "zoe")
+    until(lambda: game.erasure("zoe").complete)
+    assert not game.request("DELETE", "/v1/members/zoe", None, {"dry_run": "true"})["cells"]

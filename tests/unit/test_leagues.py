@@ -1,0 +1,173 @@
+"""Leagues: their definition, moves and seats; locked groups, and groups without a score."""
+
+from itertools import product
+from random import Random
+
+import msgspec
+import pytest
+from tallyring import RankedEntry
+from tallyring.redis.leagues import in_league
+
+from agent.boards.definition import Definition, check, to_body
+from agent.boards.final_rewards import Rewards
+from agent.boards.finals import rewards_in
+from agent.boards.leagues import leagues_of
+from agent.crdt import tier
+from agent.entry import Entry
+from agent.errors import Refused
+from agent.replica.board_changes import Define, Reset
+from agent.replica.features import FEATURES, LEAGUES
+from agent.replica.leagues import ApplyMoves, OpenSeating, SeatMembers, SetTiers
+from agent.replica.moderation import Erase
+from agent.replica.ring_changes import Announce
+from cluster.expected_leagues import Seated, expected_moves
+from tests.unit.core_agents import DAY_MS, KEY_16, NOW_MS, TODAY, check_equal, meet, refusal, three
+from tests.unit.test_groups import groups_of
+
+TIERS = [
+    {"name": "bronze", "promote": 10},
+    {"name": "silver", "promote": 7, "relegate": 5},
+    {"name": "gold", "relegate": 5, "bands": [{"name": "champion", "top": 1}]},
+]
+LEAGUE = {"name": "league", "size": 30, "min_score": 1, "tiers": TIERS}
+TOMORROW_MS = NOW_MS + DAY_MS
+
+
+def defined(league=LEAGUE, **fields):
+    groups = [league, {"name": "country", "lock": True}]
+    document = {"rule": "sum", "windows": [{"name": "day"}, {"name": "all"}], "groups": groups}
+    return check(msgspec.convert(document | fields, Definition))
+
+
+def tier_of(agent, member="m", window=TODAY):
+    return groups_of(agent, member, window).get("league", "").partition("/")[0]
+
+
+@pytest.mark.parametrize(
+    ("changes", "fields", "field"),
+    [
+        ({"size": None}, {}, "tiers: requires size"),
+        ({"tiers": []}, {}, "tiers: expected 1 to 32"),
+        ({"tiers": None}, {}, "min_score: requires tiers"),
+        ({"tiers": [{"name": "a"}, {"name": "a"}]}, {}, r"tiers\[1\].name"),
+        ({"tiers": [{"name": ""}]}, {}, r"tiers\[0\].name"),
+        ({"tiers": TIERS[:2]}, {}, r"tiers\[1\].promote"),
+        ({"tiers": TIERS[1:]}, {}, r"tiers\[0\].relegate"),
+        ({"size": 11}, {}, r"tiers\[1\]: promote and relegate"),
+        ({"lock": True}, {}, "lock"),
+        ({"min_score": 0.5}, {}, "min_score"),
+        ({"window": "all"}, {}, "window"),
+        ({}, {"windows": [{"name": "day"}, {"name": "week"}]}, "window: .* day, week"),
+        ({}, {"windows": [{"name": "all"}]}, "tiers: requires a window"),
+        ({}, {"windows": [{"name": "day", "certify": False}]}, "tiers: requires final"),
+    ],
+)
+def test_invalid_definition_names_its_field(changes, fields, field):
+    with pytest.raises(Refused, match=rf"groups\[0\].{field}"):
+        defined(LEAGUE | changes, **fields)
+
+
+def test_example_needs_a_third_of_a_definition():
+    assert len(to_body(defined(), {})) < 350
+
+
+@pytest.mark.parametrize(("low", "shared"), [*product((False, True), repeat=2)])
+def test_agent_and_direct_reader_move_members_like_the_oracle(low, shared):
+    league, random = LEAGUE | {"min_score": 0.3}, Random(1)
+    rewards = rewards_in(defined(league, order="low" if low else "high", decimals=1))
+    published = msgspec.to_builtins(rewards.league("league"))
+    for name, total in product(("bronze", "silver", "gold"), range(1, 33)):
+        scores = sorted((random.randrange(7) for _ in range(total)), reverse=not low)
+        rows = [Seated(str(at), f"{name}/1-1", score / 10) for at, score in enumerate(scores)]
+        moves = expected_moves(league, rows, shared=shared, low=low)
+        for at, score in enumerate(scores):
+            rank = 1 + (scores.index(score) if shared else at)
+            place = rewards.place(("league", f"{name}/1-1"), rank, total, score)
+            entry = RankedEntry(rank=rank, member="m", score=score / 10)
+            direct = in_league(entry, published, place.group, total)
+            band = "champion" if (name, rank) == ("gold", 1) else None
+            assert (place.tier, place.move, place.band or None) == (name, moves[str(at)], band)
+            assert (direct.tier, direct.move, direct.band) == (name, moves[str(at)], band)
+
+
+def test_partly_filled_divisions_scale_their_moves():
+    league = rewards_in(defined()).league("league")
+    for total, up, down in ((30, 7, 5), (9, 2, 1), (7, 1, 1), (1, 1, 0)):
+        moves = [league.move("silver", rank, total, 1) for rank in range(1, total + 1)]
+        assert moves == ["up"] * up + [None] * (total - up - down) + ["down"] * down
+
+
+def test_stored_forms_are_frozen():
+    assert Rewards((), {"a": ()}).packed() == b"\x82\xa5bands\x90\xa6groups\x81\xa1a\x90"
+    assert tier.tiers_space("b", 1) == b"\x01b\0\0\0\x01" + bytes(8) + b"~tiers"
+    assert tier.certified(5, 2, b"h" * 32, "x", is_listed=True) == (5, 2, b"hhhhhhhh\x01x")
+    assert tier.assigned(None, 5, 7, "x") == (5, 2**48 + 7, bytes(9) + b"x")
+
+
+def test_entry_waits_for_its_tier_and_is_seated_without_another():
+    a, *_ = three(defined())
+    a.write("b", Entry("m", add=1))
+    assert (tier_of(a), tier_of(a, window="all")) == ("bronze", "")
+    (league,) = leagues_of(a.board("b"))
+    tomorrow = a.window("b", "day", TOMORROW_MS)
+    a.write("b", Entry("m", add=2), now_ms=TOMORROW_MS)
+    assert (a.score("b", tomorrow.id), tier_of(a, window=tomorrow.id)) == (2, "")
+    promoted = tier.certified(tomorrow.start_ms, 0, bytes(32), "silver", is_listed=True)
+    progress = tier.progress_key(league.space, "league", TODAY, 0, bytes(32), bytes(32))
+    a.must(ApplyMoves({league.tier_key(b"m"): promoted}, progress, 1))
+    a.must(OpenSeating(league, tomorrow.start_ms), SeatMembers(league, tomorrow, [b"m"]))
+    a.write("b", Entry("new", add=1), now_ms=TOMORROW_MS)
+    assert [tier_of(a, member, tomorrow.id) for member in ("m", "new")] == ["silver", "bronze"]
+    assert not a.changed(SeatMembers(league, a.window("b", "day"), [b"m"]))
+
+
+def test_set_tier_reseats_rejects_unknown_tiers_and_ends_with_erasure_or_reset():
+    a, b, c = three(defined())
+    a.write("b", Entry("m", add=4), Entry("n", add=1))
+    a.must(SetTiers("b", "league", [(0, b"m", "gold"), (1, b"n", "gold"), (2, b"idle", "gold")]))
+    meet(a, b, c)
+    assert (tier_of(b), b.score("b", TODAY), tier_of(b, "idle")) == ("gold", 4, "")
+    assert refusal(a, SetTiers("b", "league", [(0, b"m", "Gold")])).field == "tier"
+    assert "groups.league" in a.refused("b", Entry("m", add=1, groups={"league": "gold"})).field
+    a.must(Erase(b"n", KEY_16))
+    assert (
+        a.must(SetTiers("b", "league", [(0, b"n", "gold")]))[0].refused[0].code == "member_erased"
+    )
+    a.must(Reset("b", None))
+    a.write("b", Entry("m", add=1))
+    assert tier_of(a) == "bronze"
+
+
+def test_lock_keeps_the_first_group_of_each_window():
+    a, b, c = agents = three(defined())
+    a.write("b", Entry("m", add=1, groups={"country": "DE"}))
+    b.write("b", Entry("m", add=1, at=NOW_MS - 9, groups={"country": "US"}), now_ms=NOW_MS + 1)
+    meet(a, b, c)
+    for country in ("US", None):
+        c.write("b", Entry("m", add=1, groups={"country": country}), now_ms=NOW_MS - 5)
+    a.write("b", Entry("m", add=1, groups={"country": "JP"}), now_ms=TOMORROW_MS)
+    meet(a, b, c)
+    check_equal(agents)
+    assert (groups_of(b, window=TODAY)["country"], b.score("b", TODAY)) == ("DE", 4)
+    assert groups_of(b, window=a.window("b", "day", TOMORROW_MS).id) == {"country": "JP"}
+
+
+@pytest.mark.parametrize("rule", ["sum", "mean", "best", "latest", "distinct", "unique"])
+def test_entry_with_only_groups_gives_no_score_and_no_seat(rule):
+    a, *_ = three(defined(rule=rule))
+    written = a.write("b", Entry("m", groups={"country": "DE"}, key="k", at=NOW_MS))
+    assert (written.scores, groups_of(a, window=TODAY)) == (([{}],), {"country": "DE"})
+    slots = a.store.snapshot().slots_of(a.space("b", TODAY), b"m")
+    assert a.board("b").scoring.standing_of(slots) is None
+    a.must(Erase(b"gone", KEY_16))
+    assert a.refused("b", Entry("gone", groups={"country": "DE"})).code == "member_erased"
+    for invalid in (Entry("", groups={"country": "DE"}), Entry("m", groups={})):
+        assert a.refused("b", invalid).code == "malformed"
+
+
+def test_older_agents_block_tiers_and_lock():
+    a, b, _ = three(defined(groups=None))
+    b.must(Announce("b", "http://b", features=FEATURES - {LEAGUES}))
+    meet(a, b)
+    for groups in ([LEAGUE], [{"name": "country", "lock": True}]):
+        assert refusal(a, Define("b", defined(groups=groups))).code == "feature_unsupported"
