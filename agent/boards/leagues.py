@@ -22,6 +22,7 @@ class BoardLeague(NamedTuple):
     counted: CountedSeries
     space: bytes
     names: tuple[str, ...]
+    tier_slot: bytes
 
     @property
     def prefix(self) -> bytes:
@@ -30,7 +31,7 @@ class BoardLeague(NamedTuple):
 
     def tier_key(self, member: bytes) -> Key:
         """The cell of a member's tier."""
-        return self.space, member, tier.tier_slot(self.grouping.name)
+        return self.space, member, self.tier_slot
 
     def seating_key(self, inc: int) -> Key:
         """The cell that `can_seat` needs."""
@@ -70,6 +71,7 @@ def leagues_of(board: Board) -> list[BoardLeague]:
             next(c for c in board.counted if c.series.name == definition.league_window(grouping)),
             tier.tiers_space(board.name, board.generation),
             tuple(each.name for each in grouping.tiers),
+            tier.tier_slot(grouping.name),
         )
         for grouping in definition.groups
         if grouping.tiers

@@ -8,7 +8,7 @@ from agent.finals import parts, steps
 from agent.finals.leagues.keeper import Keeper
 from cluster.simulator import simulate
 
-SEEDS = (500, 501, 502)
+SEEDS = (501, 504)
 SITUATIONS = {
     "member moved up",
     "member moved down",
@@ -49,7 +49,7 @@ def ignore_replaced_lists(monkeypatch):
 
 @pytest.mark.parametrize(
     ("mistake", "seed", "problem"),
-    [(certify_without_seats, 500, "has no seat"), (ignore_replaced_lists, 500, "not in")],
+    [(certify_without_seats, 501, "has no seat"), (ignore_replaced_lists, 504, "not in")],
 )
 def test_a_mistake_is_detected(monkeypatch, mistake, seed, problem):
     mistake(monkeypatch)

@@ -109,7 +109,7 @@ def test_a_board_without_groupings_rejects_groups():
 def test_rejected_entries_of_a_partial_batch_take_no_group_or_seat():
     (agent,) = three(GROUPED, names="a")
     keyed = Entry("c", add=2, at=NOW_MS, key="k", groups={"league": "gold"})
-    entries = [entry("a", clan="x"), Entry("b", groups={"league": "gold"}), keyed, keyed]
+    entries = [entry("a", clan="x"), Entry("b", add=0.5, groups={"league": "gold"}), keyed, keyed]
     (answer,) = agent.must(Write((Group("b", entries, range(4)),), partial=True))
     assert [(error.index, error.field) for error in answer.refused] == [(0, "groups"), (1, "add")]
     assert [scores.get("all") for scores in answer.scores[0]] == [None, None, 2, 2]

@@ -14,6 +14,7 @@ import msgspec
 
 from agent.api.http.problem import Problem
 from agent.boards.definition import Order, Results, Rule, Ties
+from agent.boards.tiers import Move
 from agent.boards.windows.series import Weekday
 from agent.entry import DecimalAmount, Score, Time
 from agent.service.answers import PageAnswer
@@ -38,6 +39,7 @@ _SHARED: dict[str, tuple[Any, str]] = {
     "Order": (Order, "Whether high or low scores rank first."),
     "Ties": (Ties, "How equal scores are ranked."),
     "ResultStorage": (Results, "Whether a board stores each result."),
+    "Move": (Move, "A promotion or a relegation in a league."),
     "Weekday": (Weekday, "The first day of a week."),
 }
 # Of two that have a field, the later one gives its type. A top-N page's `previous` is always null.

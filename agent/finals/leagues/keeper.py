@@ -156,7 +156,7 @@ class Keeper:
         return self.is_due and self.has_leagues
 
     def _note_changed(self, progress: _Progress, spaces: set[bytes], rows: Sequence[Row]) -> None:
-        slot = tier.tier_slot(progress.league.grouping.name)
+        slot = progress.league.tier_slot
         progress.changed.update(
             row[1]
             for row in rows

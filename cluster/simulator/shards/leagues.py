@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Coroutine, Generator, Iterator
 from contextlib import suppress
 from functools import partial
@@ -48,9 +48,9 @@ def _pause() -> Generator[None]:
 class _Process:
     """The product's keeper in a simulated process. It can be interrupted at every commit."""
 
-    def __init__(self, ring: ShardedRing, node: Node, on_seat: Callable[[str], None]) -> None:
+    def __init__(self, ring: ShardedRing, node: Node, seen: Counter[str]) -> None:
         assert node.agent is not None
-        self._ring, self._node, self.agent, self._on_seat = ring, node, node.agent, on_seat
+        self._ring, self._node, self.agent, self._seen = ring, node, node.agent, seen
         self.shard, self.shards = node.shard, len(ring.regions[node.region])
         self._keeper, self._surveyed = Keeper(self, PAGE_ROWS), list[object]()
         self._turn: Coroutine[Any, Any, None] | None = None
@@ -94,11 +94,14 @@ class _Process:
 
     async def submit(self, operation: Operation) -> None:
         await _pause()
+        if isinstance(operation, SeatMembers):
+            space = operation.league.counted.space_of(operation.window)
+            for member in operation.members:
+                has_seat = self.agent.disk.value((space, member, LEAGUE.slot)) is not None
+                self._seen["seat replaced" if has_seat else "member seated later"] += 1
         (answer,) = self.agent.run([operation], self._ring.now_ms)
         if isinstance(answer, TallyringError):
             raise answer
-        if isinstance(operation, SeatMembers) and answer:
-            self._on_seat("member seated later")
 
     async def rest(self) -> None:
         await _pause()
@@ -159,12 +162,15 @@ class LeagueWorld(ShardedWorld):
         if node.agent is not None:
             process = self._processes.get(node)
             if process is None or process.agent is not node.agent:
-                process = _Process(self._ring, node, lambda what: self.seen.update([what]))
+                process = _Process(self._ring, node, self.seen)
                 self._processes[node] = process
             yield partial(process.work, MOVES_MAX if r is None else r.choice((1, 4, MOVES_MAX)))
 
     def _end(self) -> None:
         """Check the open window after healing, and the tiers again once all are certified."""
+        for number, member in enumerate(MEMBERS):  # still under the last faults
+            self._play(ShardStep(self._ring.now_ms, "write", REGIONS[number % 3], member, 1))
+        self._play(ShardStep(self._ring.now_ms, "tier", REGIONS[0], MEMBERS[-1], len(TIERS)))
         self._ring.heal()
         self._converge()
         self._fail(self._live_problems(self._replayed()))
@@ -238,7 +244,6 @@ class LeagueWorld(ShardedWorld):
             tier = seat and seat[2].decode().rpartition("/")[0]
             if tier != (expected if name in playing else None):
                 yield f"{node} seats {member} in {tier}; its tier is {expected}"
-            self.seen["seat replaced"] += bool(seat and seat[0] > 0)
             country = node.disk.value((space, name, COUNTRY.slot))
             if (country and country[2].decode()) != self._countries.get((space, member)):
                 yield f"{node} has {member} in {country}, which is not its first country"

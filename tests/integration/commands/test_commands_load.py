@@ -36,6 +36,10 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
         by_api = [
             ["board", "define", "wins", "--rule=sum", "--group=clan"],
             ["add", "wins", "ann", "1"],
+            ["assign", "wins", "bob", "--group=clan:red"],
+            ["board", "define", "xp", "--rule=sum", "--window=day", "--group=l,size=2", "--tier=a"],
+            ["tier", "set", "xp", "l", "ann", "a"],
+            ["tier", "show", "xp", "l", "ann"],
             ["profile", "set", "ann", "Ann"],
             ["profile", "show", "ann"],
             ["profile", "delete", "ann"],
@@ -81,7 +85,9 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
 
         secret = f"--secret-file={regions.ring.folder / 'ring.secret'}"
         join = ["ring", "add", "d", f"--seed={a.advertise}", "--region=d", "--ring=local", secret]
+        (tiers := tmp_path / "tiers.csv").write_text("member,tier\nann,a\n")
         of_files = [
+            ["tier", "import", "xp", "l", str(tiers), url],
             ["backup", backup, f"--config={a.config}"],
             ["backups", "list", str(tmp_path)],
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],

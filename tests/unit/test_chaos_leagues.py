@@ -1,0 +1,33 @@
+"""The chaos judge of leagues accepts a correct season and names each kind of mistake."""
+
+import pytest
+
+from cluster.chaos.leagues import Season, Served
+from cluster.expected_leagues import Seated
+
+FIRST = [(Seated("ann", "bronze/1-1", 5), "up"), (Seated("bob", "bronze/1-1", 3), None)]
+SECOND = [(Seated("ann", "silver/1-1", 1), None)]
+
+
+def wrong(first=FIRST, second=SECOND, tier="silver", lost=()):
+    season = Season()
+    season.played.update({"w1": {"ann", "bob"}, "w2": {"ann"}})
+    return season.wrong(Served({"w1": first, "w2": second}, {"ann": tier, "bob": "bronze"}), lost)
+
+
+def test_correct_season_passes_even_without_lost_entries():
+    assert wrong() == wrong(first=FIRST[:1], lost={"bob"}) == []
+
+
+@pytest.mark.parametrize(
+    ("mistake", "problem"),
+    [
+        ({"first": FIRST[:1]}, "not certified with ['bob']"),
+        ({"second": [(Seated("ann", "", 1), None)]}, "WITHOUT SEATS"),
+        ({"second": [(Seated("ann", "bronze/1-1", 1), None)]}, "seated in bronze"),
+        ({"second": [(SECOND[0][0], "up")]}, "WRONG MOVES"),
+        ({"tier": "gold"}, "has the tier gold"),
+    ],
+)
+def test_mistake_is_named(mistake, problem):
+    assert problem in wrong(**mistake)[0]
