@@ -16,6 +16,7 @@ from agent.boards.erasures import Erasures
 from agent.boards.possible import is_possible
 from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.fingerprint import fingerprint
+from agent.crdt.group import DIVISIONS_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import is_own
 from agent.crdt.total import Total
@@ -150,7 +151,8 @@ class Disk(MemoryStore):
         self._rows, self._lsns, self._prints = {}, {}, {}
         for lsn, row in rows:
             is_final_mark = row.space == plain.MARKS and row.slot[:1] in b"dfoZwW"
-            is_mine = is_own(row.space) or shard_of(row.member, shards) == shard
+            is_shared = is_own(row.space) or row.member == DIVISIONS_MEMBER
+            is_mine = is_shared or shard_of(row.member, shards) == shard
             if is_mine and not (is_final_mark and shard):
                 kind = row.slot[:1].translate(SHARDED_KINDS) if is_final_mark else row.slot[:1]
                 kept = row._replace(slot=kind + row.slot[1:])

@@ -8,7 +8,7 @@ from agent.finals import parts, steps
 from agent.finals.leagues.keeper import Keeper
 from cluster.simulator import simulate
 
-SEEDS = (501, 504)
+SEEDS = (501, 504, 524)  # in the last, an erasure changes a closed window
 SITUATIONS = {
     "member moved up",
     "member moved down",

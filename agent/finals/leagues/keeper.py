@@ -145,13 +145,17 @@ class Keeper:
         for progress in self._leagues.values():
             if commit.mended or (state.inc, state.caught_up) != (before.inc, before.caught_up):
                 progress.searches, self.is_due = {}, True
+            # Erasures delete cells, which changes or empties windows without any outcome.
+            self.is_due |= state.erased is not before.erased or any(
+                search.is_closed and changed_since(state, space, search.lsn)
+                for space, search in progress.searches.items()
+            )
             league = progress.league
             for outcome in commit.outcomes:
                 spaces = {each for each in outcome.spaces if each.startswith(league.prefix)}
                 if MARKS_SPACE in outcome.spaces or spaces - progress.windows:
                     self.is_due = True
                 if spaces or league.space in outcome.spaces:
-                    self.is_due |= not spaces.isdisjoint(outcome.late)
                     self._note_changed(progress, spaces, outcome.rows)
         return self.is_due and self.has_leagues
 
