@@ -98,7 +98,7 @@ class _Side:
         if (rewards := self._rewards) is None:
             return Result(rank, score, None, {})
         places = {
-            name: rewards.place((name, value), its_rank, self._sizes[name, value])
+            name: rewards.place((name, value), its_rank, self._sizes[name, value], score)
             for name, value, its_rank in groups
         }
         return Result(rank, score, rewards.band(rank, self._total) or None, places)

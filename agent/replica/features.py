@@ -29,6 +29,7 @@ KEY_HISTORY = "key_history"  # the cells of recent keys, and of archived duplica
 PUBLIC = "public"  # the board option
 DISQUALIFY = "disqualify"  # bans whose scope is one window
 SEASON_ENDS = "ends"  # a changed `end` of a repeating season
+LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 
 FEATURES = frozenset(
     {
@@ -54,5 +55,6 @@ FEATURES = frozenset(
         PUBLIC,
         DISQUALIFY,
         SEASON_ENDS,
+        LEAGUES,
     }
 )

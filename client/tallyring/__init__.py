@@ -22,6 +22,7 @@ from tallyring.answers import (
     Retracted,
     ScoreRank,
     StoredResult,
+    Tier,
     Window,
     WindowState,
     Written,
@@ -84,6 +85,7 @@ from tallyring.finals import (
     RevisionChanges,
 )
 from tallyring.importing import Result
+from tallyring.leagues import MemberTier, TierWritten
 from tallyring.moderation import (
     ActiveBan,
     Ban,
@@ -150,6 +152,7 @@ __all__ = [
     "LiveUrl",
     "Malformed",
     "MemberErased",
+    "MemberTier",
     "NoKeys",
     "NotCertified",
     "NotCounted",
@@ -185,6 +188,8 @@ __all__ = [
     "Tally",
     "TallyringError",
     "TieBudget",
+    "Tier",
+    "TierWritten",
     "TooLarge",
     "TooStale",
     "Unauthorized",
