@@ -66,24 +66,26 @@ export const pathOf = (...parts) => ["v1", ...parts.map(encodeURIComponent)].joi
 
 // Loads again and again while the page can be seen. `data` stays when a later load fails with
 // `problem`; `loadedAt` is its time. `key` says what is loaded: another one begins anew.
+// `everyMs` may be a constant function of the data.
 export function usePolled(load, everyMs, key = "") {
   const [state, setState] = useState({ key });
   const reload = useRef();
   useEffect(() => {
-    let timer, loading, again, over;
+    let timer, loading, again, over, data;
     const turn = async () => {
       clearTimeout(timer);
       again = loading;
       if (loading || over || document.hidden) return;
       loading = true;
       try {
-        const data = await load();
+        data = await load();
         if (!over) setState({ key, data, loadedAt: Date.now() });
       } catch (problem) {
         if (!over) setState((before) => ({ ...(before.key === key && before), key, problem }));
       }
       loading = false;
-      timer = setTimeout(turn, again ? 0 : everyMs);
+      const pauseMs = typeof everyMs === "function" ? everyMs(data) : everyMs;
+      timer = setTimeout(turn, again ? 0 : pauseMs);
     };
     reload.current = turn;
     document.addEventListener("visibilitychange", turn);

@@ -1,17 +1,20 @@
-// One board: its ranks or final standings, outliers, friends lists and definition. The window, group
-// and member are options of the URL, so that a view can be shared.
+// One board: its ranks or final standings, moderation, outliers, friends lists and definition. The
+// window, version, group and member are options of the URL, so that a view can be shared.
 import { call, get, pathOf, usePolled } from "./api.js";
+import { Certification } from "./certification.js";
 import { DefinitionForm } from "./definition.js";
+import { Disqualification } from "./disqualification.js";
 import { CertifiedResult, Final } from "./final.js";
 import { Friends } from "./friends.js";
 import { GroupPicker } from "./groups.js";
-import { html } from "./html.js";
+import { html, useState } from "./html.js";
 import { Outliers } from "./outliers.js";
 import { Card, ForGood, PlayerSearch, ProblemBox, Time } from "./parts.js";
+import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
 import { COUNTERS, boardLink, capitalized, definitionWords, nounOf, plural, windowWords } from "./words.js";
 
-const EVERY_MS = 10_000;
+const everyMs = (data) => (data?.windows.some((its) => its.waits_for) ? 2_000 : 10_000);
 
 async function loadBoard(name) {
   const [response, listed] = await Promise.all([
@@ -20,18 +23,21 @@ async function loadBoard(name) {
   ]);
   const board = await response.json();
   const computed = board.windows.filter((its) => its.name.startsWith("last:")); // not listed
-  const windows = [...listed.windows, ...computed];
+  const windows = [...listed.windows, ...computed.map((its) => ({ ...its, state: "open" }))];
   return { board, tag: response.headers.get("ETag"), windows };
 }
 
 // Between occurrences of a season no window is open, so the latest one with scores is shown.
-function selected(requested, { windows: [first] }, listed) {
+function selected(requested, { windows }, listed) {
+  if (requested) return windows.find(({ name }) => name === requested)?.window ?? requested;
+  const [first] = windows;
   const isOccurrence = ({ window }) => `${window}:`.startsWith(`${first.name}:`);
-  return requested ?? first.window ?? listed.find(isOccurrence)?.window ?? first.name;
+  return first.window ?? listed.find(isOccurrence)?.window ?? first.name;
 }
 
 export function Board({ name, options, caller }) {
-  const { data, problem, reload } = usePolled(() => loadBoard(name), EVERY_MS, name);
+  const { data, problem, reload } = usePolled(() => loadBoard(name), everyMs, name);
+  const [edits, setEdits] = useState(0);
   if (!data) return html`<h1>${name}</h1><${ProblemBox} problem=${problem} />`;
   const { board, tag, windows } = data;
   const { definition } = board;
@@ -39,18 +45,26 @@ export function Board({ name, options, caller }) {
     location.hash = boardLink(name, { ...Object.fromEntries(options), ...changes });
   };
   const window = selected(options.get("window"), board, windows);
-  const { closes_at: closesAt, state, final } = windows.find((its) => its.window === window) ?? {};
+  const { closes_at: closesAt, state, final, waits_for: waitsFor } = windows.find((its) => its.window === window) ?? {};
   const groupings = definition.groups ?? [];
   const [member, requested] = [options.get("member") ?? "", options.get("group") ?? ""];
   // Final standings keep the groupings that the board had then.
   const choice = final || groupings.some((its) => its.name === requested.split(":")[0]) ? requested : "";
   const group = member || choice.includes(":") ? choice : ""; // a page needs a value
   const noun = nounOf(board);
-  const view = { board: name, definition, window, group, noun };
+  const version = (final && options.get("version")) || "";
+  const view = { board: name, definition, window, group, noun, version };
+  const mayChange = name !== COUNTERS && caller.scopes.includes("admin");
+  const stamp = `${edits} ${final?.version} ${final?.hash} ${Boolean(waitsFor)}`; // changes with the standings
+  const changed = () => {
+    setEdits((count) => count + 1);
+    reload();
+  };
+  const find = (value) => show({ member: value });
   let View = final ? Final : Current;
   if (member) View = final ? CertifiedResult : Around;
   // Divisions are formed anew in each window, so only the grouping carries over.
-  const chooseWindow = (event) => show({ window: event.target.value, group: choice.split(":")[0] });
+  const chooseWindow = (event) => show({ window: event.target.value, version: "", group: choice.split(":")[0] });
   return html`
     <p class="back"><a href="#/boards">← all boards</a></p>
     <h1>${name}</h1>
@@ -64,19 +78,33 @@ export function Board({ name, options, caller }) {
       </label>
       ${groupings.length > 0 && html`<${GroupPicker} view=${view} group=${choice} isFinal=${final}
         choose=${(value) => show({ group: value })} />`}
-      <${PlayerSearch} key=${member} label=${`${capitalized(noun)} on this board`} name=${member}
-        find=${(value) => show({ member: value })} />
+      <${PlayerSearch} key=${member} label=${`${capitalized(noun)} on this board`} name=${member} find=${find} />
     </div>
     ${state === "open" && closesAt && html`<p class="note">Open for entries until <${Time} at=${closesAt} />.</p>`}
     ${board.windows.filter((its) => !its.window && its.next_reset).map((its) => html`
       <p class="note" key=${its.name}>The next ${windowWords(its.name)} opens at <${Time} at=${its.next_reset} />.</p>`)}
-    <${View} key=${`${window} ${member} ${group}`} view=${view} member=${member} />
+    ${waitsFor && (mayListPending(caller)
+      ? html`<${Pending} board=${name} window=${window} />`
+      : html`<p class="note">Certification is waiting for ${waitsFor.join(", ")}.</p>`)}
+    ${version && Number(version) < final.version && html`<article class="problem" role="status">
+      Version ${version} was replaced. <a href=${boardLink(name, { window, group, member })}>Show the current version</a>
+    </article>`}
+    <${View} key=${`${window} ${member} ${group} ${version} ${stamp}`} view=${view} member=${member} stage=${state} />
     ${member && html`<p><button class="quiet" onClick=${() => show({ member: "" })}>← top ranks</button></p>`}
+    ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" title="Disqualify or reinstate">
+      ${member
+        ? html`<${Disqualification} key=${`${window} ${member}`} view=${view} member=${member}
+            isFinal=${Boolean(final)} changed=${changed} />`
+        : html`<${PlayerSearch} label=${`ID of the ${noun}`} find=${find} />`}<//>`}
+    ${mayChange && (final || waitsFor) && html`<${Card} key=${`certify ${window} ${final?.version}`}
+      title=${final ? "Revise the final standings" : "Certify without a region"}>
+      <${Certification} view=${view} isFinal=${Boolean(final)} isPending=${Boolean(waitsFor)} stamp=${stamp}
+        changed=${changed} /><//>`}
     ${name !== COUNTERS && html`
       <${Card} title="Outliers"><${Outliers} key=${window} view=${view} /><//>
       <${Card} title=${noun === "player" ? "Compare friends" : `Compare ${noun}s`}>
         <${Friends} key=${window} view=${view} /><//>`}
-    ${name !== COUNTERS && caller.scopes.includes("admin") && html`
+    ${mayChange && html`
       <${Card} title="Change or reset this board">
         <${DefinitionForm} key=${tag} board=${board} tag=${tag} changed=${reload} /><//>
       <${Card} title="Retire this board">

@@ -36,13 +36,13 @@ export function Breakdown({ board: { board, definition, windows }, member, ranks
   const notes = (row) => (row.problem ? row.problem.message : notesOf(row.explained).join(" "));
   const columns = rows && [
     ["window", (row) => windowWords(row.window), "name"],
-    ["score by region", ({ explained }) => (explained && byRegion(explained)) || "–", "block"],
-    ["just ahead", ({ ranked }) => (ranked && ahead(ranked, definition)) || "–", "block"],
-    rows.some(notes) && ["notes", notes, "block"],
+    ["score by region", ({ explained }) => (explained && byRegion(explained)) || "–", "detail"],
+    ["just ahead", ({ ranked }) => (ranked && ahead(ranked, definition)) || "–", "detail"],
+    rows.some(notes) && ["notes", notes, "detail"],
   ];
   return html`
     <${ProblemBox} problem=${problem} />
-    ${rows && html`<${Table} columns=${columns} rows=${rows} keyOf=${(row) => row.window} stacks labeled />`}`;
+    ${rows && html`<${Table} columns=${columns} rows=${rows} keyOf=${(row) => row.window} stacks />`}`;
 }
 
 function ahead({ rank, score, clamped, neighbors }, { order, ties }) {

@@ -16,8 +16,8 @@ const NEEDS_APOSTROPHE = [
 const INNER_FORMULA = /(?<=[;|\t\r\n])(?=['" ]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g;
 const SEPARATOR = /[,;|"\p{White_Space}]/u;
 
-export const fileName = ({ board, window, group }, type) =>
-  `${[board, window, group].filter(Boolean).join("-").replaceAll(":", "-")}.${type}`;
+export const fileName = ({ board, window, version, group }, type) =>
+  `${[board, window, version && `v${version}`, group].filter(Boolean).join("-").replaceAll(":", "-")}.${type}`;
 
 export function save(blob, file) {
   const link = document.createElement("a");

@@ -164,14 +164,14 @@ function Preview({ result, isNew, reset, save }) {
   }
   const columns = [
     ["field", ({ field }) => field, "name"],
-    ["before", ({ before, after }) => lines(before, after), "block"],
-    ["after", ({ before, after }) => lines(after, before), "block"],
+    ["before", ({ before, after }) => lines(before, after), "detail"],
+    ["after", ({ before, after }) => lines(after, before), "detail"],
   ];
   return html`<article class=${reset ? "problem" : ""} role="status">
     <p><strong>${what}</strong></p>
     ${created && html`<p>${definitionWords(definition)}</p>`}
     ${changes.length > 0
-      && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks labeled />`}
+      && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks />`}
     ${alerts}
     <div class="actions">
       <button class=${reset ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>

@@ -3,6 +3,7 @@ import { get, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
 import { html, useEffect, useRef } from "./html.js";
 import { ProblemBox, Table, Time } from "./parts.js";
+import { Pending, mayListPending } from "./pending.js";
 import { boardLink, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -39,6 +40,7 @@ export function Feed({ options, caller }) {
         ${boards?.map(({ board: name }) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
     </label></div>
+    ${mayListPending(caller) && html`<${Pending} board=${board} />`}
     ${boards && board !== undefined
       ? html`<${Newest} key=${board} board=${board} boards=${boards} />`
       : html`<${ProblemBox} problem=${problem} />`}`;
@@ -53,11 +55,11 @@ function Newest({ board, boards }) {
   }, [loadedAt]);
   if (!finals) return problem ? html`<${ProblemBox} problem=${problem} />` : html`<p>Reading the feed…</p>`;
   const generations = new Map(boards.map((each) => [each.board, each.generation]));
-  const status = (final) => statusOf(final, generations.get(final.board));
-  // The board view shows only the current version of the current generation.
-  const window = (final) => (final.current && final.generation === generations.get(final.board)
-    ? html`<a href=${boardLink(final.board, { window: final.window })}>${windowWords(final.window)}</a>`
-    : windowWords(final.window));
+  const status = (final) => statusOf(final, finals, generations.get(final.board));
+  // The board view shows only the current generation.
+  const window = ({ board: name, window: id, generation, current, version }) => (generation === generations.get(name)
+    ? html`<a href=${boardLink(name, { window: id, version: !current && String(version) })}>${windowWords(id)}</a>`
+    : windowWords(id));
   const columns = [
     ["board", (final) => final.board, "name"],
     ["window", window],
@@ -76,13 +78,17 @@ function Newest({ board, boards }) {
     </article>`;
 }
 
-function statusOf({ conflict, current, generation, mode, version }, boardGeneration) {
+// An operator's version is a revision if it follows a certified one, which a truncated list may lack.
+function statusOf({ board, window, conflict, current, generation, mode, version }, finals, boardGeneration) {
+  const isRevision = finals.some((other) =>
+    other.version < version && other.window === window && other.board === board && other.generation === generation);
   const tags = [
     conflict && ["conflict", "warning"],
     [current ? "current" : "replaced", current ? "" : "muted"],
-    version > 0 && [`revision ${version}`, "muted"],
+    version > 0 && [`version ${version}`, "muted"],
+    isRevision && ["revised", "muted"],
     mode === "deadline" && ["after the deadline", "muted"],
-    mode === "override" && ["by override", "muted"],
+    mode === "override" && !isRevision && finals.length < PAGE && ["by override", "muted"],
     generation !== boardGeneration && [boardGeneration === undefined ? "board retired" : "before a reset", "muted"],
   ];
   return tags.filter(Boolean).map(([text, kind]) => html`<span class=${`tag ${kind}`}>${text}</span>${" "}`);

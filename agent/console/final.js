@@ -5,53 +5,56 @@ import { html } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
 import { Ranks } from "./table.js";
+import { Versions, withoutWords } from "./versions.js";
 import { boardLink, number, plural } from "./words.js";
 
 const EVERY_MS = 10_000;
 const EXPORT_MS = 600_000;
 const CONFLICT = {
   message: "These standings have conflicting certificates.",
-  hint: "Do not pay rewards until they are revised with 'tallyring certify --revise'.",
+  hint: "Do not pay rewards until they are revised.",
 };
 
 const pathOfFinal = ({ board, window }, ...parts) =>
   pathOf("boards", board, "windows", window, "final", ...parts);
-const groupLinks = ({ board, window }) => (group) => boardLink(board, { window, group });
+const queryOf = ({ group, version }) =>
+  new URLSearchParams({ profiles: true, ...(group && { group }), ...(version && { version }) });
+const groupLinks = ({ board, window, version }) => (group) => boardLink(board, { window, group, version });
 
 export function Final({ view }) {
   const paging = usePaging();
-  const { board, window, group, noun } = view;
-  const url = `${pathOfFinal(view)}?${new URLSearchParams({ profiles: true, ...(group && { group }) })}`;
-  const load = () => get(`${url}&limit=${PAGE}&${paging.query || "offset=0"}`);
+  const { group, noun } = view;
+  const urlOf = (version) => `${pathOfFinal(view)}?${queryOf({ group, version })}`;
+  const load = () => get(`${urlOf(view.version)}&limit=${PAGE}&${paging.query || "offset=0"}`);
   const { data: page, problem } = usePolled(load, EVERY_MS, paging.query);
   const title = ({ total }) => html`
     Final standings of ${plural(total, noun)}${group && html` in <bdi>${group}</bdi>`}`;
   const actions = page && html`
-    <${CsvDownload} url=${`${url}&version=${page.certificate.version}`} view=${view} />
-    <${Export} view=${{ board, window }} hash=${page.certificate.hash} />`;
+    <${CsvDownload} url=${urlOf(String(page.certificate.version))} view=${view} />
+    <${Export} view=${{ ...view, group: "" }} certificate=${page.certificate} />`;
   return html`
     <${ProblemBox} problem=${page?.conflict && CONFLICT} />
+    ${page && html`<${Versions} view=${view} page=${page} />`}
     <${RankPage} title=${title} page=${page} problem=${problem} paging=${paging} noun=${noun}
       groupLink=${groupLinks(view)} actions=${actions} intro=${certificateWords} />
-    ${group && html`<p><a href=${boardLink(board, { window })}>← all ${noun}s</a></p>`}`;
+    ${group && html`<p><a href=${groupLinks(view)("")}>← all ${noun}s</a></p>`}`;
 }
 
 function certificateWords({ certificate: { agents, mode, without }, conflict, late }) {
   const agreed = Array.isArray(agents) ? agents.join(", ") : plural(agents, "agent");
-  const excluded = without.length > 0 ? ` without ${without.join(", ")}` : "";
   const when = mode === "deadline" ? " after the deadline" : "";
   return [
-    `Certified by ${agreed}${excluded}${when}.`,
+    `Certified by ${agreed}${withoutWords(without)}${when}.`,
     !conflict && "These standings are frozen and identical in every region.",
     late > 0 && `${plural(late, "score")} changed after certification.`,
   ].filter(Boolean).join(" ");
 }
 
-function Export({ view, hash }) {
+function Export({ view, certificate: { hash, version } }) {
   const file = fileName(view, "jsonl");
   const { data: ring } = usePolled(() => get("v1/ring/keys"), EVERY_MS);
   const download = useChange(async () => {
-    const lines = await call("GET", `${pathOfFinal(view)}?format=jsonl`, undefined, {}, EXPORT_MS);
+    const lines = await call("GET", `${pathOfFinal(view)}?format=jsonl&version=${version}`, undefined, {}, EXPORT_MS);
     save(await lines.blob(), file);
   });
   return html`
@@ -66,7 +69,7 @@ function Export({ view, hash }) {
 }
 
 export function CertifiedResult({ view, member }) {
-  const load = () => get(`${pathOfFinal(view, member)}?profiles=true`);
+  const load = () => get(`${pathOfFinal(view, member)}?${queryOf({ version: view.version })}`);
   const { data: result, problem } = usePolled(load, EVERY_MS);
   if (problem || !result) return html`<${ProblemBox} problem=${problem} />`;
   return html`

@@ -1,6 +1,6 @@
 // What several views show: problems, tables, sections to open, players, and times.
 import { useChange } from "./api.js";
-import { html, useState } from "./html.js";
+import { html, useId, useState } from "./html.js";
 import { playerLink, time } from "./words.js";
 
 export function ProblemBox({ problem }) {
@@ -12,13 +12,13 @@ export function ProblemBox({ problem }) {
 }
 
 // A column is [title, function of a row, kind]; false ones are skipped. The kinds are `name` (the
-// row's header), `number`, `narrow`, `block` (which wraps) and `optional` (hidden on a phone).
-// With `stacks`, a phone shows a row on several lines, and with `labeled` it repeats the titles.
-export function Table({ columns: all, rows, keyOf, marked, stacks, labeled }) {
+// row's header), `number`, `narrow`, `block` (which wraps), `detail` and `optional` (hidden on a phone).
+// With `stacks`, a phone shows a row on several lines, with each `detail` on its own, after its title.
+export function Table({ columns: all, rows, keyOf, marked, stacks }) {
   const columns = all.filter(Boolean);
   const cell = (row) => ([title, content, kind]) => (kind === "name"
     ? html`<th scope="row" class=${kind}>${content(row)}</th>`
-    : html`<td class=${kind} data-title=${labeled ? title : undefined}>${content(row)}</td>`);
+    : html`<td class=${kind} data-title=${title}>${content(row)}</td>`);
   return html`<div class="wide"><table class=${stacks ? "stacks" : undefined}>
     <thead><tr>${columns.map(([title, , kind]) => html`<th scope="col" class=${kind}>${title}</th>`)}</tr></thead>
     <tbody>${rows.map((row) => html`
@@ -60,18 +60,21 @@ export const PlayerLink = ({ name, profile }) => html`
 
 // The API finds players by their whole ID: `find` gets what was typed.
 export function PlayerSearch({ label, name, find }) {
+  const id = useId();
   const submit = (event) => {
     event.preventDefault();
     find(event.target.player.value);
   };
   return html`<form role="search" onSubmit=${submit}>
-    <label for="player">${label}</label>
+    <label for=${id}>${label}</label>
     <div role="group">
-      <input id="player" type="search" defaultValue=${name} placeholder="exact ID" required />
+      <input id=${id} name="player" type="search" defaultValue=${name} placeholder="exact ID" required />
       <button>Show</button>
     </div>
   </form>`;
 }
+
+export const Reason = ({ text }) => text && html`: “<bdi>${text}</bdi>”`;
 
 export function Time({ at }) {
   return at ? html`<time datetime=${at} title=${at}>${time(at)}</time>` : "–";

@@ -1,10 +1,11 @@
-// One player: ranks on all boards, score breakdowns, bans and results.
+// One player: ranks on all boards, past results, score breakdowns, bans and results.
 import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
 import { Breakdown } from "./breakdown.js";
 import { Correction } from "./correction.js";
 import { html, useRef, useState } from "./html.js";
-import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Time } from "./parts.js";
+import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
+import { PastResults, usePast } from "./past.js";
 import { Places, loadPlaces } from "./places.js";
 import { DisplayName, ProfileForm, useProfile } from "./profile.js";
 import { nounOf, playerLink, plural, scoreText } from "./words.js";
@@ -14,6 +15,7 @@ const HISTORIES_MAX = 20; // boards whose bans are looked up, those that were li
 const OTHERS_MAX = 100; // boards without a rank that are listed
 const LISTED = 100; // bans, and results
 const DAY_MS = 86_400_000;
+const BY_ID = "Search is by exact, case-sensitive ID, not by display name.";
 
 export function Player({ name, caller }) {
   const isAdmin = caller.scopes.includes("admin");
@@ -21,7 +23,8 @@ export function Player({ name, caller }) {
     location.hash = playerLink(player);
   };
   return html`
-    <${PlayerSearch} label="Player" name=${name} find=${find} />
+    <${PlayerSearch} label="Player ID" name=${name} find=${find} />
+    ${!name && html`<p class="note">${BY_ID}</p>`}
     ${name && html`<${Profile} name=${name} isAdmin=${isAdmin} boardsOf=${caller.boards}
       mayWrite=${caller.scopes.includes("write")} />`}
     ${!name && isAdmin && html`<${Banned} />`}`;
@@ -78,6 +81,9 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
   const load = () => loadProfile(name, isAdmin, position.current);
   const { data, problem, reload } = usePolled(load, EVERY_MS);
   const profile = useProfile(name, boardsOf === "*");
+  if ([problem, profile.problem].some((its) => its?.code === "member_erased")) {
+    return html`<${Erased} name=${name} mayReadReceipt=${isAdmin && boardsOf === "*"} />`;
+  }
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   // Every change that a part of this view makes goes through here.
   const change = async (method, path, body) => {
@@ -86,14 +92,33 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
     reload();
     return outcome;
   };
-  const { boards, places, bans } = data;
-  const { ranks, finals } = places;
+  return html`<${Overview} ...${data} name=${name} profile=${profile} problem=${problem} change=${change}
+    isAdmin=${isAdmin} boardsOf=${boardsOf} mayWrite=${mayWrite} />`;
+}
+
+function Erased({ name, mayReadReceipt }) {
+  const { data: receipt } = usePolled(async () => mayReadReceipt && get(pathOf("members", name)), EVERY_MS);
+  const awaited = receipt && receipt.confirmations.filter((its) => !its.confirmed_at).map((its) => its.agent);
+  return html`<h1><bdi>${name}</bdi></h1>
+    <article>
+      <h2>This player was erased</h2>
+      <p>Its ID cannot be used again, and its rows in final standings have no name.</p>
+      ${receipt && html`<p class="note">Erased: <${Time} at=${receipt.erased_at} />. ${receipt.complete
+        ? "Every agent has deleted the data."
+        : `Not yet confirmed by ${awaited.join(", ") || "every shard"}.`}</p>`}
+    </article>`;
+}
+
+function Overview({ name, boards, places, bans, profile, problem, change, isAdmin, boardsOf, mayWrite }) {
+  const { ranks } = places;
   const isRanked = ({ board }) => ranks.some((rank) => rank.board === board);
   const ranked = boards.filter(isRanked);
   const others = boards.filter((board) => !isRanked(board));
   const nouns = new Set(ranked.map(nounOf));
   const [noun] = nouns.size === 1 ? nouns : ["player"];
   const isComplete = !places.problem && !places.isTruncated;
+  const past = usePast(name, [...ranked, ...others]);
+  const isUnseen = !ranks.length && !past.rows?.length && !profile.data && !bans.history.length;
   const row = (board) => html`<${OnBoard} key=${board.board} board=${board} name=${name}
     ranks=${ranks} change=${isAdmin && change} />`;
   return html`
@@ -108,8 +133,10 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
         : "Not ranked on any board"}</h2>
       ${places.problem && html`<p class="note">Some ranks could not be read.</p>`}
       ${places.isTruncated && html`<p class="note">There are too many boards to check them all.</p>`}
-      ${ranks.length + finals.length > 0 && html`<${Places} member=${name} ranks=${ranks} finals=${finals} />`}
+      ${isUnseen && html`<p class="note">${BY_ID}</p>`}
+      ${ranks.length > 0 && html`<${Places} member=${name} rows=${ranks} />`}
     </article>
+    <${PastResults} member=${name} past=${past} />
     ${ranked.map(row)}
     ${others.length > 0 && html`
       <${Card} key="others" title=${`Other boards (${others.length})`}>
@@ -118,6 +145,8 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
     ${mayWrite && profile.data !== undefined && html`<${Card} key="profile" title="Edit the profile">
       <${ProfileForm} member=${name} profile=${profile.data} change=${change} changed=${profile.reload} /><//>`}
     ${isAdmin && html`<${Card} key="ban" title=${`Ban this ${noun}`}>
+      ${isUnseen && html`<p role="alert"><span class="tag warning">warning</span> No rank, recent result or profile
+        ${" "}was found for this ID. Check its spelling: a ban applies to exactly this ID.</p>`}
       <${BanForm} name=${name} noun=${noun} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
     <//>`}
     ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title=${`Erase this ${noun}`}>
@@ -196,7 +225,7 @@ function History({ history }) {
     <h2>History</h2>
     <ul>${history.map(({ board, at, banned, by, reason }) => html`<li key=${`${board} ${at}`}>
       <${Time} at=${at} />: ${banned ? "banned on" : "unbanned on"}${" "}
-      ${board ?? "all boards"} by ${by}${reason && html`: “<bdi>${reason}</bdi>”`}</li>`)}
+      ${board ?? "all boards"} by ${by}<${Reason} text=${reason} /></li>`)}
     </ul>
   </article>`;
 }

@@ -9,7 +9,7 @@ async function loadProfile(member) {
   try {
     return await get(pathOf("profiles", member));
   } catch (problem) {
-    if (["unknown_profile", "member_erased"].includes(problem.code)) return null;
+    if (problem.code === "unknown_profile") return null;
     throw problem;
   }
 }

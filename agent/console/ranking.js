@@ -1,5 +1,5 @@
 // The ranks of a window that has no final standings: pages, and the rows around one member.
-// A `view` is { board, definition, window, group, noun }.
+// A `view` is { board, definition, window, group, noun, version }.
 import { Problem, call, get, pathOf, usePolled } from "./api.js";
 import { CsvDownload } from "./csv.js";
 import { html, useEffect, useState } from "./html.js";
@@ -66,17 +66,17 @@ function useTop(path) {
   return state;
 }
 
-// The first page is live; later pages are polled.
-export function Current({ view }) {
+// The first page is streamed; later pages are polled. `stage` is unknown for an unlisted window.
+export function Current({ view, stage }) {
   const paging = usePaging();
   const url = `${pathOf("boards", view.board, "entries")}?${queryOf(view)}`;
   const top = useTop(!paging.query && `${pathOf("boards", view.board, "live")}?${queryOf(view)}&limit=${PAGE}`);
   const load = async () => paging.query && get(`${url}&limit=${PAGE}&${paging.query}`);
   const later = usePolled(load, EVERY_MS, paging.query);
   const { data: page, problem, oldSince } = paging.query ? later : top;
-  const state = oldSince
-    ? html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`
-    : html`<small class="live">live</small>`;
+  let state = stage && html`<span class="tag muted">closed</span>`;
+  if (stage === "open") state = html`<small class="live">live</small>`;
+  if (oldSince) state = html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`;
   const title = ({ total }) => (paging.query
     ? plural(total, view.noun)
     : html`Top of ${plural(total, view.noun)} ${state}`);

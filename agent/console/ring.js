@@ -2,17 +2,19 @@
 import { get, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { ProblemBox, Time } from "./parts.js";
+import { Pending, mayListPending } from "./pending.js";
 import { isBehind, lagOf, notesOf, summaryOf } from "./summary.js";
 import { span } from "./words.js";
 
 const EVERY_MS = 2_000;
 const MAP_REGIONS_MAX = 5; // with more, the lines' labels cover each other: the table has them all
 
-export function Ring() {
+export function Ring({ caller }) {
   const { data: ring, problem, loadedAt } = usePolled(() => get("v1/ring"), EVERY_MS);
   if (!ring) return html`<${ProblemBox} problem=${problem} />`;
   const { problems, pending } = ring;
-  const notes = notesOf(ring);
+  const listsPending = mayListPending(caller);
+  const notes = notesOf(ring, listsPending);
   return html`
     <${Verdict} sentence=${summaryOf(ring)} good=${!problems.length} pending=${pending}
       seenFrom=${ring.agent} problem=${problem} loadedAt=${loadedAt} />
@@ -20,9 +22,11 @@ export function Ring() {
       <strong>${what}</strong>
       ${advice && html`<p>${advice}</p>`}
     </article>`)}
+    ${listsPending && ring.finals.pending > 0 && html`<${Pending} />`}
     <${CatchUp} ring=${ring} />
     <${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />
     <${Agents} agents=${ring.members.filter((member) => member.status !== "removed")} />
+    <${Backup} backup=${ring.backup} />
     ${notes.length > 0 && html`<article>
       <h2>Notices</h2>
       <ul>${notes.map((note) => html`<li key=${note}>${note}</li>`)}</ul>
@@ -43,6 +47,14 @@ function Verdict({ sentence, good, pending, seenFrom, problem, loadedAt }) {
         : html`<p>${advice} Reported by agent ${seenFrom}.</p>`}
     </div>
   </section>`;
+}
+
+function Backup({ backup }) {
+  let text = backup ? "No complete backup of this region is known." : "This agent has no scheduled backups.";
+  if (backup?.taken_at) {
+    text = html`The last backup of this region is ${span(backup.age_ms)} old (<${Time} at=${backup.taken_at} />).`;
+  }
+  return html`<article><h2>Backups</h2><p>${text}</p></article>`;
 }
 
 function CatchUp({ ring }) {

@@ -33,13 +33,13 @@ function ranksWords({ state, lag_ms: lag, filled, to_fill: all }) {
 }
 
 // What an operator should know though nothing has to be done at once.
-export function notesOf(ring) {
+export function notesOf(ring, listsPending) {
   const { identity, finals, members } = ring;
   const notes = [];
   if (identity.minted) notes.push(`This agent writes under a new identity: ${identity.minted}.`);
   if (identity.burnt) notes.push(`The next write begins a new identity: ${identity.burnt}.`);
-  for (const [name, count] of Object.entries(finals.waiting)) {
-    notes.push(`${plural(count, "closed window")} cannot be certified until ${name} catches up.`);
+  for (const [name, count] of Object.entries(listsPending ? {} : finals.waiting)) {
+    notes.push(`Certification of ${plural(count, "closed window")} is waiting for ${name}.`);
   }
   const versions = new Set(
     members.filter((its) => its.status === "active").map((its) => its.version),

@@ -23,11 +23,14 @@ export const Uncertain = ({ row }) =>
 export const Rank = ({ place: { rank, total } }) =>
   html`<b>${number(rank)}</b> <span class="muted">of ${number(total)}</span>`;
 
+// Certified rows keep a member that was banned or disqualified later, until a revision.
+export const Excluded = ({ row }) => row.banned && html` <span class="tag warning">banned or disqualified</span>`;
+
 // A member's rank and band in one group. A division's ID is shortened; the title has all of it.
 export function GroupPlace({ place, href }) {
   const value = groupValue(place.group);
-  const short = value.replace(/\/[0-9a-f]{6,}([0-9a-f]{3}-\d+)$/, "/…$1");
-  return html`<span class="place"><a href=${href} title=${value}><bdi>${short}</bdi></a>${" · "}
+  const short = html`<bdi title=${value}>${value.replace(/\/[0-9a-f]{6,}([0-9a-f]{3}-\d+)$/, "/…$1")}</bdi>`;
+  return html`<span class="place">${href ? html`<a href=${href}>${short}</a>` : short}${" · "}
     <${Rank} place=${place} /> <${Band} name=${place.band} /></span>`;
 }
 
@@ -36,9 +39,9 @@ export function GroupPlace({ place, href }) {
 export function Ranks({ entries, noun, marked, groupLink, extra }) {
   if (!entries.length) return html`<p>No scores in this window yet.</p>`;
   const groupings = [...new Set(entries.flatMap((row) => Object.keys(row.groups ?? {})))].sort();
-  const member = ({ member: name, profile, banned }) => html`
-    ${name === null ? "erased" : html`<${PlayerLink} name=${name} profile=${profile} />`}
-    ${banned && html` <span class="tag warning">banned now</span>`}`;
+  const member = (row) => html`
+    ${row.member === null ? "erased" : html`<${PlayerLink} name=${row.member} profile=${row.profile} />`}
+    <${Excluded} row=${row} />`;
   const place = (name) => ({ groups = {} }) => Object.hasOwn(groups, name)
     && html`<${GroupPlace} place=${groups[name]} href=${groupLink(groups[name].group)} />`;
   const columns = [
@@ -46,13 +49,13 @@ export function Ranks({ entries, noun, marked, groupLink, extra }) {
     [noun, member, "name"],
     [noun === "counter" ? "value" : "score", (row) => html`<${Score} row=${row} />`, "number"],
     entries.some((row) => row.band !== undefined) && ["band", (row) => html`<${Band} name=${row.band} />`],
-    ...groupings.map((name) => [name, place(name)]),
+    ...groupings.map((name) => [name, place(name), "detail"]),
     extra,
     entries.some((row) => row.reached_at)
       && ["reached", (row) => html`<${Time} at=${row.reached_at} />`, "optional"],
   ];
   return html`
-    <${Table} columns=${columns} rows=${entries} marked=${marked}
+    <${Table} columns=${columns} rows=${entries} marked=${marked} stacks
       keyOf=${(row) => row.member ?? row.member_digest} />
     <${ClampedNote} rows=${entries} />`;
 }

@@ -28,7 +28,7 @@ export function time(text) {
 
 export const playerLink = (name) => `#/player/${encodeURIComponent(name)}`;
 
-// `options` may have a window, a group and a member; empty ones are omitted.
+// `options` may have a window, a version, a group and a member; empty ones are omitted.
 export function boardLink(board, options = {}) {
   const query = new URLSearchParams(Object.entries(options).filter(([, value]) => value)).toString();
   return `#/boards/${encodeURIComponent(board)}${query && `?${query}`}`;

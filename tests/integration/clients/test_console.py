@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import re
 import signal
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -113,6 +114,7 @@ async def test_a_cheater_is_found_banned_and_shown_again(
     await expect(duels).to_contain_text("1 of 23 802")
 
     await page.get_by_text("Ban this player").click()
+    await expect(page.get_by_role("alert")).to_have_count(0)  # the ID is known
     await page.locator("select[name=days]").select_option("7 days")
     await page.get_by_label("Reason").fill("an aimbot")
     await page.get_by_role("button", name=f"Ban {CHEATER}").click()
@@ -191,6 +193,10 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
     await expect(page.get_by_role("heading", level=2)).to_have_text("Banned players")
     status, receipt = await answer(session, ring["eu"], "GET", "/v1/members/Gone")
     assert (status, receipt["member"]) == (200, "Gone")
+    await page.goto(f"{ring['eu'].url}/#/player/Gone")
+    await expect(page.get_by_role("heading", level=2)).to_have_text("This player was erased")
+    await expect(page.get_by_text(re.compile("Every agent has|Not yet confirmed"))).to_be_visible()
+    await expect(page.get_by_role("alert")).to_have_count(0)
 
 
 async def test_a_whole_board_is_counted_paged_and_downloaded(ring, page, session, tmp_path):
@@ -310,6 +316,7 @@ async def test_a_token_that_may_read_sees_no_buttons_that_write(tmp_path: Path, 
         await page.get_by_role("link", name="other").click()
         await expect(page.get_by_text("No scores")).to_be_visible()  # the live stream
         await expect(page.get_by_text("Change or reset")).to_have_count(0)
+        await expect(page.get_by_text("Disqualify")).to_have_count(0)
         await page.goto(f"{api.url}/#/player/ann")
         await expect(page.get_by_text("Not ranked on any board")).to_be_visible()
         await expect(page.get_by_text("Ban this player")).to_have_count(0)
@@ -395,6 +402,44 @@ async def test_display_names_are_shown_as_text_edited_and_downloaded(ring, page,
     await page.get_by_role("button", name="Delete profile").click()
     await expect(page.get_by_text("Display name: Bea")).to_be_hidden()
     assert (await answer(session, ring["eu"], "GET", "/v1/profiles/u2"))[0] == 404
+
+
+async def test_a_pending_window_is_certified_without_a_region(ring, page, session):
+    eu, path, at_ms = ring["eu"], "/v1/boards/cup", round(time.time() - 86_400) * 1_000
+    day = {"name": "day", "grace": "3d", "keep": "9d"}
+    await send(session, eu, "PUT", path, {"rule": "sum", "windows": [day]})
+    await send(session, eu, "POST", f"{path}/entries", {"member": "Cy", "add": 1, "at": at_ms})
+    await settled(ring)
+    ring["us"].process.send_signal(signal.SIGSTOP)
+    try:
+        day |= {"grace": "0s", "certify_after": "2d"}
+        await send(session, eu, "PATCH", path, {"windows": [day]})
+        await page.goto(eu.url)
+        row = page.get_by_role("row").filter(has_text="cup")
+        await expect(row.get_by_role("cell").nth(1)).to_have_text("us")
+        (pending,) = (await answer(session, eu, "GET", "/v1/finals/pending"))[1]["windows"]
+        await expect(row.locator("time")).to_have_attribute("datetime", pending["deadline"])
+        await expect(page.get_by_text("cannot be certified")).to_have_count(0)
+        await page.get_by_role("link", name="Finals").click()
+        await row.get_by_role("link").click()
+        await expect(page.get_by_role("heading", name="Top of")).to_have_text(
+            "Top of 1 player closed"
+        )
+        await page.get_by_text("Certify without a region").click()
+        await page.get_by_label("eu in region eu").check()
+        await expect(page.get_by_role("status")).to_contain_text("cannot exclude itself")
+        await page.get_by_label("eu in region eu").uncheck()
+        await page.get_by_label("us in region us").check()
+        await page.get_by_label("Reason for version 1").fill("a fire")
+        await page.get_by_role("button", name="Certify without us").click()
+        await expect(page.get_by_role("listitem")).to_have_text(
+            [re.compile("Version 1 current override by loopback without us .*a fire")]
+        )
+        await page.get_by_role("link", name="Finals").click()
+        await expect(row).to_contain_text(["current version 1 by override"])
+    finally:
+        ring["us"].process.send_signal(signal.SIGCONT)
+    await settled(ring)
 
 
 async def test_outages_of_a_peer_and_of_the_agent_itself(ring: LocalRing, page: Page) -> None:

@@ -9,7 +9,6 @@ from playwright.async_api import expect
 
 from tests.integration.clients.test_console import INJECTED, browser, page  # noqa: F401
 from tests.integration.fixtures.api_finals_rig import (
-    CERTIFY,
     CLOSED,
     DAY,
     DAYS,
@@ -18,6 +17,7 @@ from tests.integration.fixtures.api_finals_rig import (
     final,
     late_row,
     listed_late,
+    raw_export,
     set_clock,
 )
 from tests.integration.fixtures.api_rig import page as ranks
@@ -30,6 +30,7 @@ pytestmark = [
 FORMULA = "=1+1"
 MEMBERS = 120  # more than one batch of reads
 LEAGUE = {"name": "league", "size": 100, "bands": [{"name": "@up", "top": 1}]}
+TABLES_FIT = "[...document.querySelectorAll('.wide')].every(b => b.scrollWidth <= b.clientWidth)"
 
 
 def score_of(rank):
@@ -70,11 +71,42 @@ async def test_a_players_ranks_are_a_table(api, page):  # noqa: F811
     await page.goto(f"{api.url}/#/player/p2")
     place = r"2 of 120 \+gold998league a/b/…\w+-1 · 1 of 60 @up"
     await expect(page.locator("tbody tr")).to_have_text(
-        [re.compile(f"^ball time{place}"), re.compile(f"^bday 2026-11-30 final{place}")]
+        [re.compile(f"^ball time{place}"), re.compile(f"^bday 2026-11-30{place}")]
     )
-    assert await page.locator(".wide").evaluate("box => box.scrollWidth <= box.clientWidth")
+    await expect(page.get_by_role("heading", level=2)).to_have_text(
+        ["Ranked on 1 board", "Past results"]
+    )
+    assert await page.evaluate(TABLES_FIT)
     await page.get_by_role("link", name="a/b/").first.click()
     await expect(page.get_by_text("Top of 60 players")).to_be_visible()
+
+
+async def test_final_standings_fit_a_phone_with_whole_names(api, page):  # noqa: F811
+    await api.call("PUT", "/v1/profiles/p4", {"name": "Wolfeschlegelsteinhausen"})
+    await api.call("PUT", "/v1/profiles/p6", {"name": "W" * 60})
+    await page.set_viewport_size({"width": 360, "height": 640})
+    await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+    name = page.get_by_role("link", name="Wolfe")
+    assert await name.evaluate("link => link.getClientRects().length") == 1
+    assert await page.evaluate(TABLES_FIT)
+
+
+async def test_banning_an_unknown_id_warns(api, page):  # noqa: F811
+    await page.goto(f"{api.url}/#/player/P2")
+    await expect(page.get_by_text("case-sensitive ID, not by display name")).to_be_visible()
+    await page.get_by_text("Ban this player").click()
+    await expect(page.get_by_role("alert")).to_contain_text("Check its spelling")
+
+
+async def test_the_age_of_the_last_backup(api, page, monkeypatch):  # noqa: F811
+    await page.goto(api.url)
+    await expect(page.get_by_text("no scheduled backups")).to_be_visible()
+    monkeypatch.setattr(api.services.backups, "every_s", 3_600)
+    await page.reload()
+    await expect(page.get_by_text("No complete backup")).to_be_visible()
+    monkeypatch.setattr(api.services.backups, "taken_ms", api.services.now_ms() - 750_000)
+    await page.reload()
+    await expect(page.get_by_text("backup of this region is 12 minutes old")).to_be_visible()
 
 
 async def test_unreadable_ranks_are_not_reported_as_unranked(api, page):  # noqa: F811
@@ -84,7 +116,7 @@ async def test_unreadable_ranks_are_not_reported_as_unranked(api, page):  # noqa
 
     await page.route("**/v1/ranks", fail)
     await page.goto(f"{api.url}/#/player/p2")
-    await expect(page.get_by_role("alert")).to_have_text("Redis is unreachable")
+    await expect(page.get_by_role("alert")).to_have_text(["Redis is unreachable"] * 2)
     await expect(page.get_by_text("Not ranked")).to_have_count(0)
     await page.goto(f"{api.url}/#/boards/b?window=all")
     await page.get_by_role("button", name="Download CSV").click()
@@ -192,24 +224,56 @@ async def test_clamped_scores_are_marked(api, page):  # noqa: F811
     await page.unroute_all(behavior="ignoreErrors")
 
 
-async def test_the_feed_lists_revisions_newest_first(tmp_path, page):  # noqa: F811
+async def test_a_winner_is_disqualified_and_the_window_revised(tmp_path, page):  # noqa: F811
     async with certifying_api(tmp_path) as api:
-        await certified(api, ann=3)
+        await certified(api, ann=3, eve=9)
         await late_row(api, "bob", 5)
         await listed_late(api, 1)
-        assert (await api.post(CERTIFY, {"revise": True})).status == 200
-        await final(api, version=1)
+        await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+        await page.get_by_text("Disqualify or reinstate").click()
+        await page.get_by_label("ID of the player").fill("Eve")
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_text("Eve has no score")).to_be_visible()
+        await page.get_by_label("Player on this board").fill("eve")
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_text("eve has 9")).to_be_visible()
+        await page.get_by_text("Revise the final standings").click()
+        for button, leaving in (("Disqualify", 1), ("Reinstate", 0), ("Disqualify", 1)):
+            if leaving:
+                await page.get_by_label("Reason for the disqualification").fill(INJECTED)
+            await page.get_by_role("button", name=f"{button} eve").click()
+            await expect(page.get_by_text(f"1 entering, {leaving} leaving")).to_be_visible()
+            await expect(page.get_by_text("banned or disqualified")).to_have_count(leaving)
+        await expect(page.get_by_text(f"“{INJECTED}”")).to_be_visible()
+        await expect(page.locator("details tbody tr")).to_have_text(
+            ["bobentersnot listedrank 1 with 5", "eveleavesrank 1 with 9 not listed"]
+        )
+        await page.get_by_role("button", name="top ranks").click()
+        await page.get_by_label("Reason for version 1").fill(INJECTED)
+        await page.get_by_role("button", name="Revise", exact=True).click()
+        await expect(page.get_by_role("rowheader")).to_have_text(["bob", "ann"])
+        await expect(page.get_by_role("listitem")).to_have_text(
+            [re.compile(f"1 current revised by loopback .*{INJECTED}"), re.compile("0 certified")]
+        )
+        await page.get_by_role("link", name="Version 0").click()
+        await expect(page.get_by_role("status")).to_contain_text("Version 0 was replaced")
+        await expect(page.get_by_role("rowheader")).to_contain_text(["eve", "ann"])
+        async with page.expect_download() as started:
+            await page.get_by_role("button", name="Download export").click()
+        exported = (await (await started.value).path()).read_bytes()
+        assert exported == (await raw_export(api, "version=0"))[1]
+
         first, revised = (each["id"] for each in (await api.get("/v1/finals")).body["finals"])
         await page.goto(f"{api.url}/#/finals")
         rows = page.locator("tbody tr")
         await expect(rows).to_have_text(
             [
-                re.compile(f"2 memberscurrent revision 1.*{revised}"),
-                re.compile(f"1 memberreplaced.*{first}"),
+                re.compile(f"2 memberscurrent version 1 revised.*{revised}"),
+                re.compile(f"2 membersreplaced.*{first}"),
             ]
         )
-        await rows.get_by_role("link").click()  # only the current version is a link
-        await expect(page.get_by_text("Final standings of 2 players")).to_be_visible()
+        await rows.get_by_role("link").last.click()
+        await expect(page.get_by_role("status")).to_contain_text("Version 0 was replaced")
         await page.goto("about:blank")
 
 

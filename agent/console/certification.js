@@ -1,0 +1,97 @@
+// Starts a new version of a window's final standings after a preview: a revision of certified ones,
+// or an override that certifies without unreachable agents.
+import { call, pathOf, useChange, usePolled } from "./api.js";
+import { disqualificationPath } from "./disqualification.js";
+import { SmallButton } from "./fields.js";
+import { html, useRef, useState } from "./html.js";
+import { PlayerLink, ProblemBox, Table } from "./parts.js";
+import { Band, GroupPlace } from "./table.js";
+import { capitalized, number, scoreText } from "./words.js";
+
+const EVERY_MS = 600_000; // a preview compares the whole window
+const COMPARING_MS = 500;
+
+async function certify({ board, window }, options, query = {}) {
+  const path = `${pathOf("boards", board, "windows", window, "certify")}?${new URLSearchParams(query)}`;
+  return (await call("POST", path, options)).json();
+}
+
+async function loadPreview(view, options) {
+  let preview = await certify(view, options, { dry_run: true });
+  while (preview.changes?.ready === false) {
+    await new Promise((resolve) => { setTimeout(resolve, COMPARING_MS); });
+    preview = await certify(view, options, { dry_run: true, comparison: preview.changes.id });
+  }
+  return preview;
+}
+
+// The preview is loaded again whenever `stamp` changes.
+export function Certification({ view, isFinal, isPending, stamp, changed }) {
+  const [without, setWithout] = useState([]);
+  const options = { without, revise: isFinal };
+  const { data: preview, problem, reload } = usePolled(() => loadPreview(view, options), EVERY_MS, `${stamp} ${without}`);
+  const agents = useRef([]); // stay visible while the next preview loads
+  if (preview) agents.current = preview.agents;
+  const start = useChange(async (reason) => {
+    await certify(view, { ...options, reason });
+    changed();
+  });
+  const reinstate = useChange(async (member) => {
+    await call("DELETE", disqualificationPath(view, member));
+    reload();
+  });
+  const submit = (event) => {
+    event.preventDefault();
+    start.run(event.target.reason.value);
+  };
+  const toggle = (agent) => setWithout(without.includes(agent) ? without.filter((its) => its !== agent) : [...without, agent]);
+  const refusal = isPending && !without.length ? "Select the agents to certify without." : preview?.refuses;
+  return html`
+    ${agents.current.length > 1 && html`<fieldset>
+      <legend>Leave out</legend>
+      ${agents.current.map(({ agent, region, contact }) => html`<label key=${agent}>
+        <input type="checkbox" checked=${without.includes(agent)} onInput=${() => toggle(agent)} />
+        ${agent} in region ${region}
+        ${contact && contact !== "ok" && html` <span class="tag warning">${contact}</span>`}</label>`)}
+    </fieldset>`}
+    ${!preview && !problem && html`<p aria-busy="true">Preparing the preview…</p>`}
+    ${preview?.refuses && html`<p role="status">${refusal}</p>`}
+    ${preview?.refuses === null && html`
+      <ul>${preview.says.map((text) => html`<li key=${text}>${text}</li>`)}</ul>
+      ${isFinal && html`<${Changes} changes=${preview.changes} noun=${view.noun} reinstate=${reinstate.run} />`}
+      <form onSubmit=${submit}>
+        <label>Reason for version ${preview.version} <input name="reason" maxlength="500" required /></label>
+        <div class="buttons">
+          <button class="danger" aria-busy=${start.busy} disabled=${start.busy}>
+            ${isFinal ? "Revise" : "Certify"}${preview.without.length > 0 && ` without ${preview.without.join(", ")}`}</button>
+          <button type="button" class="quiet" onClick=${reload}>Refresh preview</button>
+        </div>
+      </form>`}
+    <${ProblemBox} problem=${start.problem ?? reinstate.problem ?? problem} />`;
+}
+
+const Result = ({ result }) => (result
+  ? html`rank <b>${number(result.rank)}</b> with ${scoreText(result.score)} <${Band} name=${result.band} />
+    ${Object.entries(result.groups).map(([name, place]) => html`
+      <div key=${name}><span class="muted">${name}</span> <${GroupPlace} place=${place} /></div>`)}`
+  : "not listed");
+
+function Changes({ changes, noun, reinstate }) {
+  if (!changes) return html`<p>The current rows are lost, so they cannot be compared.</p>`;
+  const { enters, leaves, changes: changed, members, kept_out: keptOut } = changes;
+  const columns = [
+    [noun, (row) => html`<${PlayerLink} name=${row.member} />`, "name"],
+    ["change", (row) => row.change],
+    ["before", (row) => html`<${Result} result=${row.before} />`, "detail"],
+    ["after", (row) => html`<${Result} result=${row.after} />`, "detail"],
+  ];
+  return html`
+    <p role="status"><strong>${capitalized(noun)}s: ${number(enters)} entering, ${number(leaves)} leaving,
+      ${" "}${number(changed)} with a different result.</strong></p>
+    ${members.length > 0 && html`<${Table} columns=${columns} rows=${members} keyOf=${(row) => row.member} stacks />`}
+    <p class="note">A change of rank alone is not counted.
+      ${members.length < enters + leaves + changed && ` Only the best ${number(members.length)} are listed.`}</p>
+    ${keptOut.length > 0 && html`<p>These ${noun}s stay out although their bans have expired:</p>
+      <ul>${keptOut.map((member) => html`<li key=${member}><${PlayerLink} name=${member} />${" "}
+        <${SmallButton} click=${() => reinstate(member)}>Reinstate<//></li>`)}</ul>`}`;
+}

@@ -1,0 +1,44 @@
+// Removes a member from one window, or reinstates it.
+import { call, get, pathOf, useChange, usePolled } from "./api.js";
+import { html } from "./html.js";
+import { ProblemBox, Reason, Time } from "./parts.js";
+import { scoreText, windowWords } from "./words.js";
+
+const EVERY_MS = 10_000;
+
+export const disqualificationPath = ({ board, window }, member) =>
+  pathOf("boards", board, "windows", window, "disqualifications", member);
+
+export function Disqualification({ view, member, isFinal, changed }) {
+  const { board, window, noun } = view;
+  const load = () => get(`${pathOf("explain", board, member)}?${new URLSearchParams({ window })}`);
+  const { data: explained, problem, reload } = usePolled(load, EVERY_MS);
+  const change = useChange(async (method, body) => {
+    await call(method, disqualificationPath(view, member), body);
+    reload();
+    changed();
+  });
+  if (!explained) return html`<${ProblemBox} problem=${problem} />`;
+  const { disqualification, score } = explained;
+  const submit = (event) => {
+    event.preventDefault();
+    change.run("PUT", { reason: event.target.reason.value });
+  };
+  return html`
+    ${disqualification
+      ? html`<p role="status"><bdi>${member}</bdi> was disqualified from ${windowWords(window)} by${" "}
+            ${disqualification.by} (<${Time} at=${disqualification.since} />)<${Reason} text=${disqualification.reason} /></p>
+          <p><button class="quiet" aria-busy=${change.busy} onClick=${() => change.run("DELETE")}>
+            Reinstate <bdi>${member}</bdi></button></p>`
+      : html`${score === null
+            ? html`<p role="alert"><span class="tag warning">warning</span> <bdi>${member}</bdi> has no score
+                ${" "}in ${windowWords(window)}. Check the ID.</p>`
+            : html`<p><bdi>${member}</bdi> has ${scoreText(score)} in ${windowWords(window)}. A disqualification
+                ${" "}hides the ${noun} in this window only, and can be undone.</p>`}
+          <form onSubmit=${submit}>
+            <label>Reason for the disqualification <input name="reason" maxlength="500" required /></label>
+            <button class="danger" aria-busy=${change.busy}>Disqualify <bdi>${member}</bdi></button>
+          </form>`}
+    ${isFinal && html`<p class="note">The final standings change only when you revise them.</p>`}
+    <${ProblemBox} problem=${change.problem ?? problem} />`;
+}
