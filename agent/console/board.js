@@ -8,11 +8,14 @@ import { CertifiedResult, Final } from "./final.js";
 import { Friends } from "./friends.js";
 import { GroupPicker } from "./groups.js";
 import { html, useState } from "./html.js";
+import { Tiers, leaguesOf } from "./league.js";
 import { Outliers } from "./outliers.js";
 import { Card, ForGood, PlayerSearch, ProblemBox, Time } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
-import { COUNTERS, boardLink, capitalized, definitionWords, nounOf, plural, windowWords } from "./words.js";
+import {
+  COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, nounOf, plural, windowWords,
+} from "./words.js";
 
 const everyMs = (data) => (data?.windows.some((its) => its.waits_for) ? 2_000 : 10_000);
 
@@ -31,8 +34,7 @@ async function loadBoard(name) {
 function selected(requested, { windows }, listed) {
   if (requested) return windows.find(({ name }) => name === requested)?.window ?? requested;
   const [first] = windows;
-  const isOccurrence = ({ window }) => `${window}:`.startsWith(`${first.name}:`);
-  return first.window ?? listed.find(isOccurrence)?.window ?? first.name;
+  return first.window ?? listed.find(({ window }) => isWindowOf(window, first.name))?.window ?? first.name;
 }
 
 export function Board({ name, options, caller }) {
@@ -46,7 +48,7 @@ export function Board({ name, options, caller }) {
   };
   const window = selected(options.get("window"), board, windows);
   const { closes_at: closesAt, state, final, waits_for: waitsFor } = windows.find((its) => its.window === window) ?? {};
-  const groupings = definition.groups ?? [];
+  const groupings = groupingsIn(definition, window);
   const [member, requested] = [options.get("member") ?? "", options.get("group") ?? ""];
   // Final standings keep the groupings that the board had then.
   const choice = final || groupings.some((its) => its.name === requested.split(":")[0]) ? requested : "";
@@ -76,8 +78,8 @@ export function Board({ name, options, caller }) {
           <option key=${its.window} value=${its.window}>${windowWords(its.window)}</option>`)}
         </select>
       </label>
-      ${groupings.length > 0 && html`<${GroupPicker} view=${view} group=${choice} isFinal=${final}
-        choose=${(value) => show({ group: value })} />`}
+      ${groupings.length > 0 && html`<${GroupPicker} view=${view} groupings=${groupings} group=${choice}
+        isFinal=${final} choose=${(value) => show({ group: value })} />`}
       <${PlayerSearch} key=${member} label=${`${capitalized(noun)} on this board`} name=${member} find=${find} />
     </div>
     ${state === "open" && closesAt && html`<p class="note">Open for entries until <${Time} at=${closesAt} />.</p>`}
@@ -91,6 +93,8 @@ export function Board({ name, options, caller }) {
     </article>`}
     <${View} key=${`${window} ${member} ${group} ${version} ${stamp}`} view=${view} member=${member} stage=${state} />
     ${member && html`<p><button class="quiet" onClick=${() => show({ member: "" })}>← top ranks</button></p>`}
+    ${leaguesOf(definition).map((league) => html`<${Card} key=${`league ${league.name}`} title=${`Tiers of ${league.name}`}>
+      <${Tiers} view=${view} league=${league} /><//>`)}
     ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" title="Disqualify or reinstate">
       ${member
         ? html`<${Disqualification} key=${`${window} ${member}`} view=${view} member=${member}

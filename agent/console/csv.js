@@ -3,7 +3,7 @@ import { get, readAll, useChange } from "./api.js";
 import { html } from "./html.js";
 import { nextQuery } from "./paging.js";
 import { ProblemBox } from "./parts.js";
-import { groupValue } from "./words.js";
+import { groupValue, groupingsIn } from "./words.js";
 
 const DOWNLOAD_PAGE = 1_000;
 // Must match cluster/tables/text.py, which removes the apostrophe on import.
@@ -47,12 +47,12 @@ function csvLine(cells) {
 
 // Adds `groups` to live rows, as certified rows have it.
 async function addGroups({ board, window, definition }, rows) {
-  for (const { name } of definition.groups ?? []) {
+  for (const { name } of groupingsIn(definition, window)) {
     const places = await readAll(rows.map(({ member }) => ({ board, window, member, group: name })));
     for (const [index, place] of places.entries()) {
       if (place.problem && place.code !== "not_ranked") throw place.problem;
-      const { group, rank, band } = place;
-      if (group) rows[index].groups = { ...rows[index].groups, [name]: { group, rank, band } };
+      const { group, rank, band, move } = place;
+      if (group) rows[index].groups = { ...rows[index].groups, [name]: { group, rank, band, move } };
     }
   }
 }
@@ -63,7 +63,7 @@ async function loadRows(url, view) {
     const page = await get(`${url}&limit=${DOWNLOAD_PAGE}&${query}`);
     const added = page.entries.filter(({ member }) => member !== null && !rows.has(member)); // null: erased
     const { group } = page;
-    if (group) for (const row of added) row.groups = { [group.split(":")[0]]: { group } };
+    if (group) for (const row of added) row.groups = { [group.split(":")[0]]: { group, move: row.move } };
     else if (!page.certificate) await addGroups(view, added);
     for (const row of added) rows.set(row.member, row);
     query = nextQuery(page);
@@ -81,6 +81,7 @@ function groupColumns(name, { groups = [] }) {
     [`${name}.division`, (row) => hasDivisions && textCell(value(row))],
     [`${name}.rank`, (row) => place(row).rank],
     [`${name}.band`, (row) => textCell(place(row).band)],
+    [`${name}.move`, (row) => place(row).move],
   ];
 }
 

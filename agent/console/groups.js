@@ -8,13 +8,13 @@ const EVERY_MS = 10_000;
 const PAGE = 200;
 
 // `group` is empty for the whole board, a grouping's name, or NAME:VALUE.
-export function GroupPicker({ view, group, isFinal, choose }) {
+export function GroupPicker({ view, groupings, group, isFinal, choose }) {
   const [grouping] = group.split(":");
   return html`
     <label>Grouping
       <select value=${grouping} onChange=${(event) => choose(event.target.value)}>
         <option value="">none</option>
-        ${view.definition.groups.map(({ name }) => html`<option key=${name} value=${name}>${name}</option>`)}
+        ${groupings.map(({ name }) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
     </label>
     ${grouping && html`<${Values} key=${`${view.window} ${grouping}`} view=${view}

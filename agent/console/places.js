@@ -3,7 +3,7 @@ import { readAll } from "./api.js";
 import { html } from "./html.js";
 import { Table, Time } from "./parts.js";
 import { Band, ClampedNote, Excluded, GroupPlace, Rank, Score, Uncertain } from "./table.js";
-import { boardLink, windowWords } from "./words.js";
+import { boardLink, groupingsIn, windowWords } from "./words.js";
 
 const WINDOWS_MAX = 1_000; // looked at, over all boards
 
@@ -23,9 +23,9 @@ export async function loadPlaces(member, boards, after) {
     return results.filter((result) => result.rank);
   };
   const ranks = await read(checked);
-  const groupings = new Map(boards.map(({ board, definition }) => [board, definition.groups ?? []]));
+  const definitions = new Map(boards.map(({ board, definition }) => [board, definition]));
   const inGroups = await read(ranks.flatMap(({ board, window }) =>
-    groupings.get(board).map(({ name }) => ({ board, window, group: name }))));
+    groupingsIn(definitions.get(board), window).map(({ name }) => ({ board, window, group: name }))));
   for (const rank of ranks) {
     rank.places = inGroups.filter(({ board, window }) => board === rank.board && window === rank.window);
   }

@@ -4,6 +4,7 @@ import { allBoards } from "./boards.js";
 import { Breakdown } from "./breakdown.js";
 import { Correction } from "./correction.js";
 import { html, useRef, useState } from "./html.js";
+import { MemberTiers } from "./league.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
 import { PastResults, usePast } from "./past.js";
 import { Places, loadPlaces } from "./places.js";
@@ -136,6 +137,8 @@ function Overview({ name, boards, places, bans, profile, problem, change, isAdmi
       ${isUnseen && html`<p class="note">${BY_ID}</p>`}
       ${ranks.length > 0 && html`<${Places} member=${name} rows=${ranks} />`}
     </article>
+    <${MemberTiers} member=${name} boards=${[...ranked, ...others]}
+      played=${[...ranks, ...(past.rows ?? [])].map(({ board }) => board)} />
     <${PastResults} member=${name} past=${past} />
     ${ranked.map(row)}
     ${others.length > 0 && html`

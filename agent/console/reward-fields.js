@@ -1,5 +1,5 @@
 // The board form's bands and groupings.
-import { Choice, Field, NumberField, SmallButton, editing } from "./fields.js";
+import { Choice, Field, Kept, NumberField, SmallButton, editing } from "./fields.js";
 import { html } from "./html.js";
 
 const BANDS_MAX = 16;
@@ -46,7 +46,7 @@ export function GroupingFields({ groupings, set }) {
     </div>`}`;
 }
 
-function Grouping({ grouping: { name, size, bands }, change, remove }) {
+function Grouping({ grouping: { name, size, bands, ...others }, change, remove }) {
   const title = `grouping ${name}`.trim();
   return html`<section class="item" aria-label=${title}>
     <div class="heading"><strong>${title}</strong><${SmallButton} click=${remove}>Remove<//></div>
@@ -56,6 +56,7 @@ function Grouping({ grouping: { name, size, bands }, change, remove }) {
       <${NumberField} label="Division size" value=${size} step="1" placeholder="no divisions"
         set=${(value) => change({ size: value })} />
     </div>
+    <${Kept} options=${others} />
     <${BandFields} bands=${bands ?? []} set=${(value) => change({ bands: value })} />
   </section>`;
 }

@@ -17,6 +17,10 @@ export const ClampedNote = ({ rows }) =>
 
 export const Band = ({ name }) => name && html`<bdi class="tag">${name}</bdi>`;
 
+// In a league: the move after a certified window, or the one if an open window ended now.
+const Move = ({ move }) => move
+  && html` <span class=${move === "up" ? "tag" : "tag warning"}>${move === "up" ? "↑" : "↓"} ${move}</span>`;
+
 export const Uncertain = ({ row }) =>
   row.rank_uncertain && html` <span class="tag warning">rank uncertain</span>`;
 
@@ -31,7 +35,7 @@ export function GroupPlace({ place, href }) {
   const value = groupValue(place.group);
   const short = html`<bdi title=${value}>${value.replace(/\/[0-9a-f]{6,}([0-9a-f]{3}-\d+)$/, "/…$1")}</bdi>`;
   return html`<span class="place">${href ? html`<a href=${href}>${short}</a>` : short}${" · "}
-    <${Rank} place=${place} /> <${Band} name=${place.band} /></span>`;
+    <${Rank} place=${place} /> <${Band} name=${place.band} /><${Move} move=${place.move} /></span>`;
 }
 
 // `marked` is the highlighted row. `groupLink` returns the URL of a group in certified rows.
@@ -48,6 +52,7 @@ export function Ranks({ entries, noun, marked, groupLink, extra }) {
     ["rank", (row) => html`${number(row.rank)}<${Uncertain} row=${row} />`, "narrow"],
     [noun, member, "name"],
     [noun === "counter" ? "value" : "score", (row) => html`<${Score} row=${row} />`, "number"],
+    entries.some((row) => row.move !== undefined) && ["move", (row) => html`<${Move} move=${row.move} />`],
     entries.some((row) => row.band !== undefined) && ["band", (row) => html`<${Band} name=${row.band} />`],
     ...groupings.map((name) => [name, place(name), "detail"]),
     extra,

@@ -47,6 +47,16 @@ export const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 // The VALUE of a group given as NAME:VALUE.
 export const groupValue = (group) => group.slice(group.indexOf(":") + 1);
 
+export const isWindowOf = (id, name) => `${id}:`.startsWith(`${name}:`);
+
+// The name of a league's window. Unless the league names one, the board has only one that repeats.
+export const leagueWindow = ({ windows }, league) => league.window
+  ?? windows.find(({ name, every }) => every || ["hour", "day", "week", "month", "year"].includes(name)).name;
+
+// The groupings that rank members in a window. A league is played in only one.
+export const groupingsIn = (definition, window) => (definition.groups ?? [])
+  .filter((grouping) => !grouping.tiers || isWindowOf(window, leagueWindow(definition, grouping)));
+
 // A window's id as people say it: `day:2026-11-30` is "day 2026-11-30".
 export const windowWords = (id) => (id === "all" ? "all time" : id.replace(/^season:([^:]+):|:/, (_, season) =>
   (season ? `season ${season}, ` : " ")));
@@ -101,7 +111,10 @@ function bandWords({ name, ...bounds }) {
   return `${name} (${bound.split("_")[0]} ${number(amount)}${bound.endsWith("percent") ? "%" : ""})`;
 }
 
-const groupingWords = ({ name, size }) => (size ? `${name} (divisions of ${number(size)})` : name);
+function groupingWords({ name, size, tiers }) {
+  const inTiers = tiers ? ` in tiers ${tiers.map((tier) => tier.name).join(", ")}` : "";
+  return size ? `${name} (divisions of ${number(size)}${inTiers})` : name;
+}
 
 export function definitionWords(definition) {
   const { rule, order, ties, columns, decimals, best_of: bestOf, add = {}, windows, bands, groups } = definition;
