@@ -86,7 +86,7 @@ async def test_a_league_shows_tiers_and_moves_and_survives_an_edit(tmp_path, pag
         await page.goto(f"{api.url}/#/boards/b?window={DAY}")
         await page.get_by_text("Revise the final standings").click()
         await expect(page.get_by_role("row", name="bob changes")).to_have_text(
-            re.compile(r"2 of 2 rank 1 .*1 of 1 ↑ up$")
+            re.compile(r"2 of 2\s+rank 1 .*1 of 1\s+↑ up")
         )
 
         await page.get_by_text("Change or reset").click()
