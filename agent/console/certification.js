@@ -45,10 +45,10 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
     start.run(event.target.reason.value);
   };
   const toggle = (agent) => setWithout(without.includes(agent) ? without.filter((its) => its !== agent) : [...without, agent]);
-  const refusal = isPending && !without.length ? "Select the agents to certify without." : preview?.refuses;
+  const refusal = isPending && !without.length ? "Select the unreachable agents to see a preview." : preview?.refuses;
   return html`
     ${agents.current.length > 1 && html`<fieldset>
-      <legend>Leave out</legend>
+      <legend>Certify without these agents</legend>
       ${agents.current.map(({ agent, region, contact }) => html`<label key=${agent}>
         <input type="checkbox" checked=${without.includes(agent)} onInput=${() => toggle(agent)} />
         ${agent} in region ${region}

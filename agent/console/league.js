@@ -1,13 +1,14 @@
 // Leagues: the sizes of a league's tiers in one window, and a member's tier in each league.
 import { get, pathOf, usePolled } from "./api.js";
 import { html } from "./html.js";
-import { ProblemBox, Table, Time } from "./parts.js";
+import { ProblemBox, Table } from "./parts.js";
 import { boardLink, isWindowOf, leagueWindow, number, windowWords } from "./words.js";
 
 const EVERY_MS = 60_000;
 const PAGE = 1_000;
 const PAGES_MAX = 100;
 const LEAGUES_MAX = 20; // in which a member is looked up
+const SOURCES = { result: "a certified result", administrator: "an administrator", default: "default" };
 
 export const leaguesOf = ({ groups = [] }) => groups.filter((grouping) => grouping.tiers);
 
@@ -58,15 +59,12 @@ export function MemberTiers({ member, boards, played }) {
   const load = () => Promise.all(checked.map(([board, name]) => get(pathOf("boards", board, "groups", name, "tiers", member))));
   const { data = [], problem } = usePolled(load, EVERY_MS, checked.join());
   const rows = data.filter(({ board, source }) => source !== "default" || played.includes(board));
-  const source = (row) => (row.since
-    ? html`${row.source === "result" ? "a certified result" : "an administrator"} (<${Time} at=${row.since} />)`
-    : "default");
   const columns = [
     ["board", (row) => row.board, "name"],
     ["league", (row) => row.grouping],
     ["tier", (row) => html`<b><bdi>${row.tier}</bdi></b>
       ${row.pending && html` <span class="tag muted">awaiting an earlier result</span>`}`],
-    ["set by", source, "detail"],
+    ["set by", (row) => SOURCES[row.source], "detail"],
   ];
   return html`
     <${ProblemBox} problem=${problem} />
