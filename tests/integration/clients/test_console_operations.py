@@ -277,6 +277,24 @@ async def test_a_winner_is_disqualified_and_the_window_revised(tmp_path, page): 
         await page.goto("about:blank")
 
 
+async def test_a_slow_preview_is_awaited_and_lists_members_kept_out(api, page):  # noqa: F811
+    """The API needs a very large window for the first, and an expired ban for the second."""
+
+    async def compare(route):
+        preview = await (await route.fetch()).json()
+        is_repeated = "comparison=slow" in route.request.url
+        preview["changes"] |= {"id": "slow", "ready": is_repeated, "kept_out": ["p9"] * is_repeated}
+        await route.fulfill(json=preview)
+
+    await page.route("**/certify?*", compare)
+    await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+    await page.get_by_text("Revise the final standings").click()
+    async with page.expect_response("**/disqualifications/p9") as sent:
+        await page.get_by_role("button", name="Reinstate").click()
+    assert (await (await sent.value).json())["disqualified"] is False
+    await page.unroute_all(behavior="ignoreErrors")
+
+
 async def test_a_long_feed_shows_its_end(api, page):  # noqa: F811
     (item,) = (await api.get("/v1/finals?board=b")).body["finals"]
     feed = [item | {"id": f"id-{number}."} for number in range(2_450)]
