@@ -151,7 +151,7 @@ def result_fields(text: str) -> Problems:
     """Each result type has a row that names its fields, or types whose fields it includes."""
     types = {
         name: {field.name for field in fields(kind)}
-        for module in (tallyring.answers, tallyring.finals, tallyring.moderation)
+        for module in (tallyring.answers, tallyring.finals, tallyring.leagues, tallyring.moderation)
         for name, kind in vars(module).items()
         if is_dataclass(kind)
     }

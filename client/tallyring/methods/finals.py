@@ -89,7 +89,7 @@ class FinalMethods(BaseClient):
 
         Args:
             store: keeps the cursor and the results so far: an object with `get` and `set`, such as
-                a Redis client, or a mapping, such as a `dbm` file.
+                a Redis client, or a mapping. It must be as durable as what you do with them.
             name: the prefix of its keys. Consumers with different names are independent.
         """
         async with aclosing(self._result_steps(board, name)) as steps:

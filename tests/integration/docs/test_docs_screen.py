@@ -1,4 +1,4 @@
-"""The guide "Build a leaderboard screen" runs as written."""
+"""The guides to a leaderboard screen, its payout job and removing a cheater run as written."""
 
 import asyncio
 import json
@@ -14,6 +14,7 @@ from tallyring import AsyncClient, Client
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.command_rig import Cli
 from tests.unit.documents import differences, fences, page
 from tests.waiting import eventually
 
@@ -23,8 +24,11 @@ WEDNESDAY, MONDAY = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
 ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
-PAID = [("ann", 0, 100), ("bob", 0, 20), ("cy", 0, 20)]
-TIERS = {"ann": "gold", "bob": "gold", "cy": "silver", "dee": "bronze", "eli": "bronze"}
+PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
+REWARDS = fences(page("docs/guides/rewards.md"))
+(PAYOUT,) = (each.body for each in REWARDS if each.info == "python")
+(RUN_PAYOUT,) = (each.body for each in REWARDS if each.body.startswith("python payout.py"))
+(REMOVAL,) = (each.body for each in fences(page("docs/guides/remove-a-cheater.md")))
 
 
 def blocks(info):
@@ -36,8 +40,8 @@ def block(info):
     return body
 
 
-DEFINE, WRITE, SCREEN, PAYOUT = blocks("python")
-SCREEN_OUTPUT, PAYOUT_OUTPUT = blocks("text")
+DEFINE, WRITE, SCREEN = blocks("python")
+SCREEN_OUTPUT = block("text")
 
 
 def screen_request():
@@ -57,8 +61,8 @@ async def run_script(ring, monkeypatch, now, *parts):
     return "".join(lines)
 
 
-def entry(member, amount, **groups):
-    return {"member": member, "add": amount, "groups": {"country": COUNTRIES[member], **groups}}
+def entry(member, amount):
+    return {"member": member, "add": amount, "groups": {"country": COUNTRIES[member]}}
 
 
 class Job:
@@ -68,7 +72,7 @@ class Job:
         self._folder = folder
         (folder / "payout.py").write_text(PAYOUT)
         urls = {"http://127.0.0.1:7401": ring["eu"].url, "http://127.0.0.1:7402": ring["us"].url}
-        self._arguments = [urls.get(word, word) for word in shlex.split(block("sh"))[1:]]
+        self._arguments = [urls.get(word, word) for word in shlex.split(RUN_PAYOUT)[1:]]
 
     async def run(self, error=None):
         command = [sys.executable, *self._arguments]
@@ -76,24 +80,19 @@ class Job:
             subprocess.run, command, cwd=self._folder, capture_output=True, text=True
         )
         assert error in done.stderr if error else done.returncode == 0, done.stderr
-        return done.stdout
 
     async def crash(self, when):
         """Run until the job's first write that matches a trigger's condition."""
         self.sql(f"CREATE TRIGGER crash BEFORE {when} BEGIN SELECT RAISE(FAIL, 'power cut'); END")
-        output = await self.run(error="IntegrityError: power cut")
+        await self.run(error="IntegrityError: power cut")
         self.sql("DROP TRIGGER crash")
-        return output
 
     def sql(self, statement, *values):
         with closing(sqlite3.connect(self._folder / "game.db", isolation_level=None)) as db:
             return db.execute(statement, values).fetchall()
 
     def payments(self):
-        return self.sql("SELECT member, version, coins FROM payments ORDER BY version, member")
-
-    def tiers(self):
-        return {name: tier for name in COUNTRIES for (tier,) in self.sql(block("sql"), name)}
+        return self.sql("SELECT member, coins FROM payments ORDER BY rowid")
 
 
 async def listed(region, version):
@@ -133,10 +132,10 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         await run_script(ring, monkeypatch, WEDNESDAY, DEFINE)
         for member, name in (("bob", "Bob Diaz"), ("cy", "Cy Weber")):
             await eu.request("PUT", f"/v1/profiles/{member}", {"name": name})
-        entries = [entry(name, score, league="silver") for name, score in LAST_WEEK.items()]
+        entries = [entry(name, score) for name, score in LAST_WEEK.items()]
         await eu.request("POST", ENTRIES, {"entries": entries})
         job = Job(tmp_path, ring)
-        assert await job.run() == ""
+        await job.run()
         await settled(ring)
 
         async def screen_errors():
@@ -150,14 +149,19 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         await listed(eu, 0)
         await listed(us, 0)
 
-        assert await job.crash("INSERT ON payments WHEN new.member = 'cy'") == ""
-        assert (job.payments(), job.tiers()) == ([], {})
-        assert await job.crash("INSERT ON progress") == PAYOUT_OUTPUT
-        assert await job.run() == f"{WEEK} version 0: already applied\n"
-        assert (job.payments(), job.tiers()) == (PAID, TIERS)
+        await job.crash("INSERT ON payments WHEN new.member = 'cy'")
+        assert job.payments() == PAID[:2]
+        await job.crash("INSERT ON progress WHEN new.key LIKE '%/cy'")  # after its payment
+        await job.run()
+        assert job.payments() == PAID
 
         for member, amount in (("bob", 50), ("cy", 20)):
-            await eu.request("POST", ENTRIES, entry(member, amount, league=TIERS[member]))
+            await eu.request("POST", ENTRIES, entry(member, amount))
+
+        async def seated():
+            return sum([each.size async for each in eu.groups("xp", "league")])
+
+        await eventually(seated, equals=3, poll_s=0.1)
         await settled(ring)
         assert await run_script(ring, monkeypatch, MONDAY, DEFINE, WRITE, SCREEN) == SCREEN_OUTPUT
 
@@ -167,18 +171,12 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         await eventually(screen_differences, equals=[], poll_s=0.1)
 
         # The winner is disqualified, and the job's region fails before it has seen the revision.
-        await eu.request("PUT", "/v1/bans/ann", {"reason": "bot"})
-        await settled(ring)
-        await eu.request("POST", f"/v1/boards/xp/windows/{WEEK}/certify", {"revise": True})
+        cli = Cli(ring["eu"])
+        commands = REMOVAL.replace(" eve ", " ann ").splitlines()
+        outputs = [await cli.says(*shlex.split(command)[1:]) for command in commands]
+        assert "1 leave" in outputs[1]
         await listed(us, 1)
         ring.kill("eu")
-        assert (await job.run()).endswith(f"{WEEK} version 1: applied\n")
-        paid = [*PAID, ("bob", 1, 80), ("dee", 1, 20)]
-        tiers = {"bob": "gold", "cy": "gold", "dee": "bronze", "eli": "bronze"}
-        assert (job.payments(), job.tiers()) == (paid, tiers)
-
-        job.sql("DELETE FROM progress")
-        assert await job.run() == (
-            f"{WEEK} version 0: superseded\n{WEEK} version 1: already applied\n"
-        )
-        assert (job.payments(), job.tiers()) == (paid, tiers)
+        for _ in range(2):
+            await job.run()
+            assert job.payments() == [*PAID, ("bob", 80), ("dee", 20), ("ann", -100)]

@@ -15,13 +15,19 @@ from tests.waiting import eventually
 TOKEN = "game"
 LAST_WEEK, THIS_WEEK = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
 MOVES = [{"name": "promoted", "top": 2}, {"name": "relegated", "bottom": 2}]
-XP = {  # the board of docs/guides/leaderboard-screen.md
+XP = {
     "rule": "sum",
     "add": {"min": 0, "max": 500},
     "windows": [{"name": "week"}],
     "bands": [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}],
     "groups": [{"name": "country"}, {"name": "league", "size": 10, "bands": MOVES}],
 }
+TIERS = [
+    {"name": "bronze", "promote": 4},
+    {"name": "silver", "promote": 4, "relegate": 4},
+    {"name": "gold", "relegate": 4},
+]
+SCREEN_XP = XP | {"groups": [{"name": "country"}, {"name": "league", "size": 10, "tiers": TIERS}]}
 # Each language's check program makes the same calls and prints these lines.
 EXPECTED = """\
 define true 134217727
@@ -141,19 +147,24 @@ async def test_go_example_fills_the_screen_and_fails_over(go_folder):
             await region.request("POST", "/v1/clock", {"now": LAST_WEEK})
         await settled(ring)
         assert [await run_example(ring, "11, 25, 12")] == blocks("Go", "text")
-        assert not (await eu.request("PUT", "/v1/boards/xp", XP))["changed"]
+        assert not (await eu.request("PUT", "/v1/boards/xp", SCREEN_XP))["changed"]
 
         await settled(ring)
         for region in (eu, us):
             await region.request("POST", "/v1/clock", {"now": THIS_WEEK})
         await certified(us)
-        await play(us, bob=50)
+        await us.request("POST", "/v1/boards/xp/entries", {"member": "bob", "add": 50})
+
+        async def is_waiting():
+            return (await us.tier("xp", "league", "bob")).pending
+
+        await eventually(is_waiting, equals=False, poll_s=0.1)
         ring.kill("eu")
         assert (await run_example(ring, "11, 30, 13")).splitlines() == [
             *("Top 10:", "  1. bob 50", "  2. Ann Lee 30"),
             'You: 2 of 2, band "podium"',
             *("Friends:", "  1. Ann Lee 30"),
             'Country: 1 of 1, band ""',
-            *('Division: 2 of 2, band "promoted"', "  1. bob 50"),
+            *("Division:", "  1. Ann Lee 30"),
             'Last week: 1 of 1, band "winner"',
         ]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 
 from agent.region import policy_copies
-from agent.region.policy_copies import PolicyCopies
+from agent.region.policy_copies import PolicyAsked, PolicyCopies
 from agent.replica.moderation import Erase, SetBan
 from tests.integration.fixtures.gossip_rig import running
 
@@ -36,3 +37,17 @@ async def test_a_restarted_shard_copies_only_new_changes(tmp_path, monkeypatch):
     assert len(copied[0]) >= 20
     assert copied[1] == {b"bot"}
     assert (len(state.erased), state.bans.hidden("")) == (20, [b"bot"])
+
+
+async def test_change_waits_for_a_local_shard_that_has_not_polled_yet(tmp_path, monkeypatch):
+    monkeypatch.setattr(policy_copies, "LOST_S", 600)
+    monkeypatch.setattr(policy_copies, "HOLD_S", 0)
+    async with running(tmp_path, "a", calls=False) as agent:
+        shards, state = SimpleNamespace(own=0, local=(0, 1), read_s=300), agent.queue.state
+        copies = PolicyCopies(shards, agent.queue, agent.readers)
+        await copies.run()
+        waiting = asyncio.create_task(copies.copied())
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        await copies.answer(PolicyAsked(1, state.log, agent.queue.state.lsn))
+        await waiting
