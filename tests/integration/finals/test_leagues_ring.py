@@ -50,6 +50,8 @@ def disqualify(game, window, member):
     game.ban(member, board="xp", reason="cheating")
     revision = {"reason": "cheating", "revise": True}
     game.request("POST", f"/v1/boards/xp/windows/{window}/certify", revision)
+    until(lambda: game.final_top("xp", window).version)
+    game.unban(member, board="xp")
 
 
 class Season:
@@ -140,6 +142,8 @@ def test_four_weeks_with_a_partition_across_a_monday_and_a_disqualified_winner()
         before_revision = {name: oracle.tier(name) for name in season.scores[second]}
         assert oracle.certify(with_cheater)[CHEATER] == "up"
         season.play(third, PLAYERS[6:])  # the first six are idle
+        eu.add("xp", CHEATER, 4)
+        season.scores[third][CHEATER] = 4
         season.check_live(third)
 
         disqualify(eu, second, CHEATER)
@@ -148,6 +152,7 @@ def test_four_weeks_with_a_partition_across_a_monday_and_a_disqualified_winner()
             oracle.set_tier(name, tier)
         oracle.certify(season.certified(second, version=1))
         season.check_live(third)
+        assert eu.rank("xp", CHEATER, group="league").tier == "bronze"
 
         ring.advance(days=7)
         season.play(fourth, PLAYERS)
@@ -156,6 +161,6 @@ def test_four_weeks_with_a_partition_across_a_monday_and_a_disqualified_winner()
         ring.advance(days=7)
         oracle.certify(season.certified(fourth))
         expected = {name: oracle.tier(name) for name in (*PLAYERS, CHEATER)}
-        assert (expected[CHEATER], {*expected.values()}) == ("bronze", {"bronze", "silver", "gold"})
+        assert {*expected.values()} == {"bronze", "silver", "gold"}
         for game in season.games.values():
             until(lambda g=game: {m: g.tier("xp", "league", m).tier for m in expected} == expected)
