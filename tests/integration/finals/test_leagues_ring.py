@@ -46,12 +46,11 @@ def until(read):
 
 
 def disqualify(game, window, member):
-    """Remove a member from a certified window."""
-    game.ban(member, board="xp", reason="cheating")
-    revision = {"reason": "cheating", "revise": True}
-    game.request("POST", f"/v1/boards/xp/windows/{window}/certify", revision)
-    until(lambda: game.final_top("xp", window).version)
-    game.unban(member, board="xp")
+    """Remove a member from a certified window; returns the moves that the dry run listed."""
+    game.disqualify("xp", window, member, reason="cheating")
+    changes = game.revise("xp", window, dry_run=True).changes.members
+    game.revise("xp", window, reason="cheating")
+    return {each.member: each.after and each.after.groups["league"].move for each in changes}
 
 
 class Season:
@@ -146,11 +145,12 @@ def test_four_weeks_with_a_partition_across_a_monday_and_a_disqualified_winner()
         season.scores[third][CHEATER] = 4
         season.check_live(third)
 
-        disqualify(eu, second, CHEATER)
+        previewed = disqualify(eu, second, CHEATER)
         del season.scores[second][CHEATER]
         for name, tier in before_revision.items():
             oracle.set_tier(name, tier)
-        oracle.certify(season.certified(second, version=1))
+        old, new = expected_moves(LEAGUE, with_cheater), oracle.certify(season.certified(second, 1))
+        assert previewed == {name: new.get(name) for name in old if new.get(name) != old[name]}
         season.check_live(third)
         assert eu.rank("xp", CHEATER, group="league").tier == "bronze"
 
