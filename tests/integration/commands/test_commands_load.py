@@ -63,6 +63,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["board", "retire", "laps", "--dry-run"],
             ["ban", "eve"],
             ["bans"],
+            ["disqualify", "laps", DAY, "eve"],
             ["unban", "eve"],
             ["results", "laps", "ann"],
             ["retract", "laps", "ann", "k2", "--dry-run"],
