@@ -113,9 +113,12 @@ def ban_of(scope: str, value: Value) -> Ban:
     return Ban(scope, value[0], value[1] if 0 < value[1] < FOREVER_MS else None, reason, by, at_ms)
 
 
-def is_undecided(value: Value | None) -> bool:
-    """Whether a cell has neither an active ban nor an operator's lift."""
-    return value is None or ban_of("", value).is_expiry
+def is_undecided(value: Value | None, expired: Ban) -> bool:
+    """Whether a cell has neither an active ban nor an operator's lift since a ban `expired`."""
+    if value is None:
+        return True
+    last = ban_of("", value)
+    return last.is_expiry or (not last.on and last.at_ms < (expired.until_ms or 0))
 
 
 def history_of(slots: Iterable[tuple[bytes, Value]], scope: str) -> list[Ban]:

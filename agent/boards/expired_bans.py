@@ -36,8 +36,7 @@ def expired_ban(
     """
     if (current := final.in_force) is None or not any(_MARK in value[2] for _, value in slots):
         return None
-    if not is_undecided(dict(slots).get(ban_key(b"", placed.scope)[2])):
-        return None
+    in_window = dict(slots).get(ban_key(b"", placed.scope)[2])
     # The latest of the agents' times: the ban's own time is by the clock of one of them.
     certified_ms = max(
         at_ms
@@ -46,7 +45,8 @@ def expired_ban(
     )
     for scope in (placed.board.name, EVERYWHERE):
         for since_ms, ban in _expired(history_of(slots, scope)):
-            if since_ms <= certified_ms and (ban.until_ms or 0) > placed.closes_ms:
+            was_active = since_ms <= certified_ms and (ban.until_ms or 0) > placed.closes_ms
+            if was_active and is_undecided(in_window, ban):
                 return ban
     return None
 

@@ -10,7 +10,8 @@ them like the score.
 
 An empty group means that the member has left. An imported group has the earliest possible time,
 and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
-A locked group has the latest possible time, and a minor that falls with the time of its write. A
+A locked group has the latest possible time, and a minor that falls with the time of its write.
+Once the lock is off, later groups have that major too, and a higher minor that rises with time. A
 seat that replaces another has a positive major, which counts the replacements.
 
 Only its own incarnation fills a division, whose name contains that incarnation. Divisions
@@ -42,20 +43,25 @@ def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -
     A repeated group is written too: its time must beat a concurrent or delayed entry that names
     another one. An entry without a time of its own follows the value that it has seen.
     """
+    if current is not None and current[0] == hybrid_clock.LATEST:  # it was locked
+        minor = CLOCK_MS_MAX + (now_ms if at_ms is None else max(0, at_ms))
+        value = current[0], max(minor, current[1] + 1) if at_ms is None else minor, group
+        return value if value > current else None
     if at_ms is not None:
         value = (at_ms << hybrid_clock.COUNTER_BITS, 0, group)
         return value if current is None or value > current else None
     time = (now_ms << hybrid_clock.COUNTER_BITS) + 1
     if current is None or current[0] < time:
         return time, 0, group
-    return None if current[0] == hybrid_clock.LATEST else (current[0] + 1, 0, group)
+    return current[0] + 1, 0, group
 
 
 def locked(current: Value | None, group: bytes, now_ms: int) -> Value | None:
     """The value of a member's first group in a locked grouping; None if it has one already."""
     if not group or (current is not None and current[2]):
         return None
-    return hybrid_clock.LATEST, max(0, CLOCK_MS_MAX - now_ms), group
+    above = current[1] + 1 if current and current[0] == hybrid_clock.LATEST else 0
+    return hybrid_clock.LATEST, max(above, CLOCK_MS_MAX - now_ms), group
 
 
 def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:

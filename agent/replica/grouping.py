@@ -122,9 +122,25 @@ class GroupWriter:
         for member, tier_key in zip(members, tier_keys, strict=True):
             key = space, member, slot
             current = self.values.get(key) or cells.value(key)
-            if (tier := league.due_tier(window, cells.value(tier_key), current)) is not None:
+            cell = cells.value(tier_key)
+            if (tier := league.due_tier(window, cell, current)) is not None:
+                if cell is not None and cell[0] > window.end_ms:
+                    tier = self._next_played(league, window, member, cell[0]) or tier
                 division = self._take_seat(space, grouping, tier.encode())
                 self.values[key] = groups.seat(division, self._writer.now_ms, current)
+
+    def _next_played(
+        self, league: BoardLeague, window: Window, member: bytes, until_ms: int
+    ) -> str | None:
+        """The tier of a member's first later seat: the one that it had before later results."""
+        later = league.counted.series.after(window)
+        while later is not None and later.end_ms <= until_ms:
+            key = league.counted.space_of(later), member, league.grouping.slot
+            if seat := self._cells.value(key):
+                tier = groups.tier_of_division(seat[2].decode(errors="replace"))
+                return tier if tier in league.names else None
+            later = league.counted.series.after(later)
+        return None
 
     def _take_seat(self, space: bytes, grouping: Grouping, tier: bytes) -> bytes:
         """Take the next seat of a tier; returns its division."""

@@ -159,7 +159,7 @@ class ContinueBans(Operation):
         changed = False
         for member, ban in self.expired:
             current = batch.value(bans.ban_key(member, self.scope))
-            if not batch.erased(member) and bans.is_undecided(current):
+            if not batch.erased(member) and bans.is_undecided(current, ban):
                 assert ban.until_ms is not None
                 # Dated to the expiry, so that a cutoff includes both or neither.
                 new = bans.banned(current, until_ms, ban.reason, bans.BY_ITSELF, ban.until_ms)

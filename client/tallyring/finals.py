@@ -197,7 +197,7 @@ class RevisionChanges:
 class Revision:
     """A version that has started, or its preview. It is in the feed once it is certified.
 
-    waits_for: the agents that must agree on it.
+    waits_for: the agents that must agree on it. says: its effects, in sentences.
     changes, refuses: only in a dry run; what would change, or why the request would be rejected.
     """
 
@@ -205,6 +205,7 @@ class Revision:
     window: str
     version: int
     waits_for: Sequence[str]
+    says: Sequence[str]
     changes: RevisionChanges | None = None
     refuses: str | None = None
 

@@ -152,6 +152,33 @@ def test_lock_keeps_the_first_group_of_each_window():
     assert groups_of(b, window=a.window("b", "day", TOMORROW_MS).id) == {"country": "JP"}
 
 
+def test_group_can_change_once_its_lock_is_off():
+    a, *_ = three(defined())
+    locked, free = ([{"name": "country", "lock": lock}] for lock in (True, False))
+    for groups, country, expected in (
+        (locked, "DE", "DE"),
+        (free, "AT", "AT"),
+        (locked, "US", "AT"),
+        (free, None, None),
+        (locked, "BR", "BR"),
+    ):
+        a.must(Define("b", defined(groups=groups)))
+        a.write("b", Entry("m", add=1, groups={"country": country}))
+        assert groups_of(a, window="all").get("country") == expected
+
+
+def test_late_member_of_an_older_window_does_not_get_a_tier_that_it_earned_later():
+    a, *_ = three(defined())
+    (league,) = leagues_of(a.state.catalog.board("b"))
+    today, tomorrow = (league.counted.series.at(ms) for ms in (NOW_MS, TOMORROW_MS))
+    a.must(SeatMembers(league, tomorrow, [b"m"]))
+    promoted = tier.certified(tomorrow.end_ms, 0, bytes(32), "silver", is_listed=True)
+    progress = tier.progress_key(league.space, "league", tomorrow.id, 0, bytes(32), bytes(32))
+    a.must(ApplyMoves({league.tier_key(b"m"): promoted}, progress, 1))
+    a.must(SeatMembers(league, today, [b"m"]))
+    assert tier_of(a) == "bronze"
+
+
 @pytest.mark.parametrize("rule", ["sum", "mean", "best", "latest", "distinct", "unique"])
 def test_entry_with_only_groups_gives_no_score_and_no_seat(rule):
     a, *_ = three(defined(rule=rule))

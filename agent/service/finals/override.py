@@ -12,9 +12,11 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.catalog import BoardWindow
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.final_rows import ListHeader
 from agent.boards.finals import certifiable, override_body, rewards_in
+from agent.boards.leagues import leagues_of
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
@@ -144,9 +146,22 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
             answer.changes = current and await revision_changes(
                 services, requested, request.comparison
             )
+            if answer.changes and requested.placed:
+                answer.says += _unseated_notes(requested.placed, answer.changes)
     else:
         await services.queue.submit(override)
     return answer
+
+
+def _unseated_notes(placed: BoardWindow, changes: RevisionChanges) -> list[str]:
+    """A revision first seats the members that have no seat, which a preview cannot do."""
+    return [
+        f"some members have no seat in {name!r} yet; the revision seats them, so their bands and"
+        " moves, and those of their divisions, are not shown"
+        for league in leagues_of(placed.board)
+        if placed.space.startswith(league.prefix) and (name := league.grouping.name)
+        if any(each.after and name not in (each.after.groups or ()) for each in changes.members)
+    ]
 
 
 async def _current_header(services: Services, requested: RequestedFinal) -> ListHeader | None:

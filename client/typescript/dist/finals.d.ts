@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1839ac1695ca7afc
+// Made by `make typescript` from 06e3a92e95e706f0
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -34,7 +34,7 @@ export declare class FinalMethods extends ReadMethods {
     }): AsyncGenerator<FinalPage<S>>;
     /**
      * Yield each member's certified result once, and again after each revision. It ends at the end of
-     * the feed; call it again later. Replaced and conflicting versions and erased members are skipped.
+     * the feed; call it again later. Replaced and conflicting versions and nameless rows are skipped.
      *
      * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
      * recorded when you request the next one, so the last one before a crash is repeated, with the

@@ -62,7 +62,7 @@ export class FinalMethods extends ReadMethods {
 
   /**
    * Yield each member's certified result once, and again after each revision. It ends at the end of
-   * the feed; call it again later. Replaced and conflicting versions and erased members are skipped.
+   * the feed; call it again later. Replaced and conflicting versions and nameless rows are skipped.
    *
    * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
    * recorded when you request the next one, so the last one before a crash is repeated, with the

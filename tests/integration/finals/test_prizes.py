@@ -70,6 +70,8 @@ async def has_live_rows(finals, board, window, expected):
 
 async def test_expired_ban_does_not_enter_a_revision_but_a_lifted_one_does(finals, game):
     await played(finals, "bans")
+    await game.disqualify("bans", "day", EVE)
+    await game.reinstate("bans", "day", EVE)  # says nothing about the ban that follows
     terms = {"until": at(days=finals.days + 3), "reason": "bot"}
     await finals.send("eu", "PUT", f"/v1/bans/{EVE}", terms)
     await finals.send("us", "PUT", f"/v1/boards/bans/bans/{BOB}", terms)
