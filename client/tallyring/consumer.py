@@ -4,13 +4,15 @@ The caller's store has JSON under keys that start with the consumer's name. WIND
 generation and window ID. The TypeScript client uses the same format.
 
     cursor/BOARD            the feed's cursor
-    window/WINDOW           the first and the newest version that were begun, and the roster's pages
+    pending/BOARD           the result that the caller may not have finished, or false
+    window/WINDOW           the first, newest and finished version, and the roster's pages; it
+                            outlives the two below, so that a repeated item is never replayed
     roster/WINDOW/NUMBER    members that have had a row, to find those that a revision removes
-    member/WINDOW/MEMBER    the last finished version and row; then the feed's item and the row of
-                            a result that the caller may not have finished
+    member/WINDOW/MEMBER    the last finished version and row
 
-`previous` comes from the store, so it is true even if a version was replaced halfway through. A
-result is stored before it is yielded, and repeated unchanged before the member's next one.
+A member's key always describes what the caller has done, apart from the one pending result. To keep
+that true, a result is stored as pending, then yielded, then stored in the member's key; and a run
+finishes the pending result before it compares any version.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ from dataclasses import asdict, dataclass
 from typing import Any, Protocol, TypeAlias
 
 from tallyring.answers import answer
+from tallyring.errors import TallyringError
 from tallyring.finals import Final, FinalEntry, FinalResult, Finals
 
 Row: TypeAlias = Mapping[str, Any]
+_UNSEEN = (-1, None)  # the version and row of a member without a key
 
 
 class KeyValueStore(Protocol):
@@ -69,35 +73,59 @@ async def consume(
     rows_of: Callable[[Final], AsyncGenerator[list[Row]]],
 ) -> Steps:
     """Yield the results up to the end of the feed, and the store calls between them."""
+    yield (pending := StoreCall(f"{name}/pending/{board or ''}"))
+    if interrupted := pending.loaded():
+        item, member, row, previous = interrupted
+        final = answer(Final, item)
+        yield (last := StoreCall(f"{name}/member/{_where(final)}/{member}"))
+        if last.loaded(_UNSEEN)[0] < final.version:
+            yield _result(final, member, row, previous)
+            yield StoreCall(last.key, (final.version, row))
+        yield StoreCall(pending.key, False)
+
     yield (stored := StoreCall(f"{name}/cursor/{board or ''}"))
     feed: Finals = await feed_after(stored.loaded(), board=board)
     while feed.finals:
         for final in feed:
             if final.current and not final.conflict:
-                async for step in _version(name, final, rows_of(final)):
+                async for step in _version(name, pending.key, final, rows_of(final)):
                     yield step
         yield StoreCall(stored.key, feed.next)
         feed = await feed_after(feed.next, board=board)
 
 
-async def _version(name: str, final: Final, pages: AsyncGenerator[list[Row]]) -> Steps:
-    where, version = f"{final.board}/{final.generation}/{final.window}", final.version
+def _where(final: Final) -> str:
+    return f"{final.board}/{final.generation}/{final.window}"
+
+
+def _result(final: Final, member: str, row: Row | None, previous: Row | None) -> FinalResult:
+    return FinalResult(
+        final=final,
+        member=member,
+        row=answer(FinalEntry, row) if row else None,
+        previous=answer(FinalEntry, previous) if previous else None,
+        key=f"{_where(final)}/{final.version}/{member}",
+    )
+
+
+async def _version(
+    name: str, pending_key: str, final: Final, pages: AsyncGenerator[list[Row]]
+) -> Steps:
+    where, version = _where(final), final.version
     yield (stored := StoreCall(f"{name}/window/{where}"))
     window = stored.loaded({"first": version, "newest": version, "done": -1, "pages": 0})
     if version < window["newest"] or version == window["done"]:
         return
     window["newest"] = version
+    yield (roster := StoreCall(f"{name}/roster/{where}/0"))
+    if window["pages"] and roster.result is None:
+        yield StoreCall(stored.key, {**window, "done": version})
+        raise TallyringError(
+            f"skipped version {version} of {where}: its earlier results were deleted from the"
+            " store, so settle the differences manually; the next run continues"
+        )
     yield StoreCall(stored.key, window)
     item = {**asdict(final), "certified_at": final.certified_at.isoformat()}
-
-    def result(of: Final, member: str, row: Row | None, previous: Row | None) -> FinalResult:
-        return FinalResult(
-            final=of,
-            member=member,
-            row=answer(FinalEntry, row) if row else None,
-            previous=answer(FinalEntry, previous) if previous else None,
-            key=f"{where}/{of.version}/{member}",
-        )
 
     async def results(rows: Mapping[str, Row | None]) -> Steps:
         lasts = {member: StoreCall(f"{name}/member/{where}/{member}") for member in rows}
@@ -108,19 +136,12 @@ async def _version(name: str, final: Final, pages: AsyncGenerator[list[Row]]) ->
             window["pages"] += 1
             yield StoreCall(stored.key, window)
         for member, row in rows.items():
-            key = lasts[member].key
-            last_version, previous, *unfinished = lasts[member].loaded((-1, None))
-            if unfinished:
-                its_item, its_row = unfinished
-                last_version = its_item["version"]
-                its_final = answer(Final, {**its_item, "current": last_version == version})
-                yield result(its_final, member, its_row, previous)
-                previous = its_row
-                yield StoreCall(key, (last_version, previous))
+            last_version, previous = lasts[member].loaded(_UNSEEN)
             if last_version < version and (row or previous):
-                yield StoreCall(key, (last_version, previous, item, row))
-                yield result(final, member, row, previous)
-                yield StoreCall(key, (version, row))
+                yield StoreCall(pending_key, (item, member, row, previous))
+                yield _result(final, member, row, previous)
+                yield StoreCall(lasts[member].key, (version, row))
+        yield StoreCall(pending_key, False)
 
     async for page in pages:
         async for step in results({row["member"]: row for row in page if row["member"]}):

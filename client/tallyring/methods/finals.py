@@ -84,9 +84,9 @@ class FinalMethods(BaseClient):
         """Yield each member's certified result once, and again after each revision.
 
         It ends at the end of the feed; call it again later. Replaced and conflicting versions and
-        rows without a name are skipped. A result is recorded when you request the next one, so the
-        last one before a crash is repeated, with the same `key`. Run one consumer per `name` at a
-        time.
+        rows without a name are skipped. A result is finished when you request the next one. A run
+        starts by repeating an unfinished result with the same `key`, even if its version has been
+        replaced. Run one consumer per `name` at a time.
 
         Args:
             store: keeps the cursor and the results so far: an object with `get` and `set`, such as

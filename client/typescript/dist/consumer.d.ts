@@ -1,5 +1,4 @@
-// Made by `make typescript` from ac25c239c077f589
-/** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
+// Made by `make typescript` from 2246222c8acc2277
 import type { Final, FinalMethods } from "./finals.js";
 import type { Schemas, Scored } from "./types.js";
 type Row<S> = Scored<Schemas["FinalEntry"], S>;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 06e3a92e95e706f0
+// Made by `make typescript` from 3ac2aa4f34aace51
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -37,8 +37,8 @@ export declare class FinalMethods extends ReadMethods {
      * the feed; call it again later. Replaced and conflicting versions and nameless rows are skipped.
      *
      * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
-     * recorded when you request the next one, so the last one before a crash is repeated, with the
-     * same `key`. Run one consumer per `name` at a time.
+     * finished when you request the next one. A run starts by repeating an unfinished result with the
+     * same `key`, even if its version has been replaced. Run one consumer per `name` at a time.
      */
     finalResults<S = number>(store: Store, { board, name }?: {
         board?: string;

@@ -1,4 +1,5 @@
 /** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
+import { TallyringError } from "./errors.js";
 import type { Final, FinalMethods } from "./finals.js";
 import type { Schemas, Scored } from "./types.js";
 
@@ -23,6 +24,12 @@ export type FinalResult<S = number> = {
   key: string;
 };
 
+const whereOf = (final: Final) => `${final.board}/${final.generation}/${final.window}`;
+
+function resultOf(final: Final, member: string, row: Row<any> | null, previous: Row<any> | null) {
+  return { final, member, row, previous, key: `${whereOf(final)}/${final.version}/${member}` };
+}
+
 /** Yield the results up to the end of the feed. */
 export async function* consume(
   client: FinalMethods,
@@ -32,14 +39,22 @@ export async function* consume(
 ): AsyncGenerator<FinalResult<any>> {
   const load = async (key: string) => JSON.parse((await store.get(`${name}/${key}`)) ?? "null");
   const save = (key: string, value: unknown) => store.set(`${name}/${key}`, JSON.stringify(value));
+  const pendingKey = `pending/${board ?? ""}`;
 
   async function* ofVersion(final: Final): AsyncGenerator<FinalResult<any>> {
     const { version } = final;
-    const where = `${final.board}/${final.generation}/${final.window}`;
+    const where = whereOf(final);
     const unseen = { first: version, newest: version, done: -1, pages: 0 };
     const window = (await load(`window/${where}`)) ?? unseen;
     if (version < window.newest || version === window.done) return;
     window.newest = version;
+    if (window.pages && !(await load(`roster/${where}/0`))) {
+      await save(`window/${where}`, { ...window, done: version });
+      throw new TallyringError(
+        `skipped version ${version} of ${where}: its earlier results were deleted from the` +
+          " store, so settle the differences manually; the next run continues",
+      );
+    }
     await save(`window/${where}`, window);
 
     async function* results(rows: [string, Row<any> | null][]): AsyncGenerator<FinalResult<any>> {
@@ -50,22 +65,13 @@ export async function* consume(
         await save(`window/${where}`, window);
       }
       for (const [at, [member, row]] of rows.entries()) {
-        const record = `member/${where}/${member}`;
-        let [lastVersion, previous, itsFinal, itsRow] = lasts[at] ?? [-1, null];
-        if (itsFinal) {
-          // The caller may not have finished this result, so it is repeated unchanged.
-          lastVersion = itsFinal.version;
-          const key = `${where}/${lastVersion}/${member}`;
-          const current = lastVersion === version;
-          yield { final: { ...itsFinal, current }, member, row: itsRow, previous, key };
-          previous = itsRow;
-          await save(record, [lastVersion, previous]);
-        }
+        const [lastVersion, previous] = lasts[at] ?? [-1, null];
         if (lastVersion >= version || !(row || previous)) continue;
-        await save(record, [lastVersion, previous, final, row]);
-        yield { final, member, row, previous, key: `${where}/${version}/${member}` };
-        await save(record, [version, row]);
+        await save(pendingKey, [final, member, row, previous]);
+        yield resultOf(final, member, row, previous);
+        await save(`member/${where}/${member}`, [version, row]);
       }
+      await save(pendingKey, false);
     }
 
     for await (const { entries } of client.finalPages(final)) {
@@ -76,6 +82,18 @@ export async function* consume(
       yield* results(roster.map((member) => [member, null]));
     }
     await save(`window/${where}`, { ...window, done: version });
+  }
+
+  const interrupted = await load(pendingKey);
+  if (interrupted) {
+    const [final, member, row, previous] = interrupted;
+    const record = `member/${whereOf(final)}/${member}`;
+    const [lastVersion] = (await load(record)) ?? [-1];
+    if (lastVersion < final.version) {
+      yield resultOf(final, member, row, previous);
+      await save(record, [final.version, row]);
+    }
+    await save(pendingKey, false);
   }
 
   const query = board === undefined ? {} : { board };

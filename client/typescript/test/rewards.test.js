@@ -44,7 +44,7 @@ test("each result is yielded once, with the previous one after a revision", asyn
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
   // The result at which the consumer stopped may have been paid, so it is repeated first.
-  assert.deepEqual(await results(), ["bob,2,1", "cy,,3", "cy,3,2", "dee,,3", "ann,1,"]);
+  assert.deepEqual(await results(), ["cy,,3", "bob,2,1", "cy,3,2", "dee,,3", "ann,1,"]);
   store.delete("tallyring/cursor/b");
   assert.deepEqual(await results(), []);
 });

@@ -3,10 +3,6 @@
 import asyncio
 import json
 import shlex
-import sqlite3
-import subprocess
-import sys
-from contextlib import closing
 from datetime import datetime
 
 import pytest
@@ -15,6 +11,7 @@ from tallyring import AsyncClient, Client
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.payout_rig import Job
 from tests.unit.documents import differences, fences, page
 from tests.waiting import eventually
 
@@ -25,9 +22,6 @@ ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
 PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
-REWARDS = fences(page("docs/guides/rewards.md"))
-(PAYOUT,) = (each.body for each in REWARDS if each.info == "python")
-(RUN_PAYOUT,) = (each.body for each in REWARDS if each.body.startswith("python payout.py"))
 (REMOVAL,) = (each.body for each in fences(page("docs/guides/remove-a-cheater.md")))
 
 
@@ -63,36 +57,6 @@ async def run_script(ring, monkeypatch, now, *parts):
 
 def entry(member, amount):
     return {"member": member, "add": amount, "groups": {"country": COUNTRIES[member]}}
-
-
-class Job:
-    """The guide's payout job, with a new process for each run."""
-
-    def __init__(self, folder, ring):
-        self._folder = folder
-        (folder / "payout.py").write_text(PAYOUT)
-        urls = {"http://127.0.0.1:7401": ring["eu"].url, "http://127.0.0.1:7402": ring["us"].url}
-        self._arguments = [urls.get(word, word) for word in shlex.split(RUN_PAYOUT)[1:]]
-
-    async def run(self, error=None):
-        command = [sys.executable, *self._arguments]
-        done = await asyncio.to_thread(
-            subprocess.run, command, cwd=self._folder, capture_output=True, text=True
-        )
-        assert error in done.stderr if error else done.returncode == 0, done.stderr
-
-    async def crash(self, when):
-        """Run until the job's first write that matches a trigger's condition."""
-        self.sql(f"CREATE TRIGGER crash BEFORE {when} BEGIN SELECT RAISE(FAIL, 'power cut'); END")
-        await self.run(error="IntegrityError: power cut")
-        self.sql("DROP TRIGGER crash")
-
-    def sql(self, statement, *values):
-        with closing(sqlite3.connect(self._folder / "game.db", isolation_level=None)) as db:
-            return db.execute(statement, values).fetchall()
-
-    def payments(self):
-        return self.sql("SELECT member, coins FROM payments ORDER BY rowid")
 
 
 async def listed(region, version):
@@ -134,7 +98,7 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
             await eu.request("PUT", f"/v1/profiles/{member}", {"name": name})
         entries = [entry(name, score) for name, score in LAST_WEEK.items()]
         await eu.request("POST", ENTRIES, {"entries": entries})
-        job = Job(tmp_path, ring)
+        job = Job(tmp_path, ring["eu"].url, ring["us"].url)
         await job.run()
         await settled(ring)
 

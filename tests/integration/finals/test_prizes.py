@@ -182,7 +182,7 @@ async def test_certified_winner_is_disqualified_and_each_result_is_yielded_once(
     resumed = await results()
     for member, score in (SCORES | {EVE: 0}).items():
         assert sum(coins for name, coins in payments.values() if name == member) == score
-    assert resumed == [(ANN, 2, 1), (BOB, None, 3), (BOB, 3, 2), (CY, None, 3), (EVE, 1, None)]
+    assert resumed == [(BOB, None, 3), (ANN, 2, 1), (BOB, 3, 2), (CY, None, 3), (EVE, 1, None)]
     assert await results() == []
     del store["tallyring/cursor/paid"]
     assert await results() == []
