@@ -61,7 +61,7 @@ def _answer(call: Call, name: str) -> Response:
     if file is None:
         raise NotFound("unknown_route", f"file: unknown console asset {name[:80]!r}")
     headers = {
-        "Cache-Control": "no-cache",  # kept, and asked for again: an upgrade shows at once
+        "Cache-Control": "private, no-cache",  # revalidated, so that an upgrade shows at once
         "Content-Security-Policy": POLICY,
         "ETag": file.tag,
         "Referrer-Policy": "no-referrer",

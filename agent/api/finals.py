@@ -66,7 +66,7 @@ def _is_export(call: Call, requested: str | None) -> bool:
 
 
 def _headers(tag: str) -> dict[str, str]:
-    return {"ETag": f'"{tag}"', "Cache-Control": "no-cache"}
+    return {"ETag": f'"{tag}"', "Cache-Control": "private, no-cache"}
 
 
 async def _stream(call: Call, chunks: AsyncIterator[bytes], headers: Mapping[str, str]) -> Stream:

@@ -124,8 +124,7 @@ async def show_live(call: RankCall) -> Stream:
     services, request, query = call.services, call.request, call.query
     # Refuses what is not there before anything is sent: a browser does not connect again then.
     name = await _find_board(call, query["after"])
-    headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    response = Stream(headers=headers)
+    response = Stream(headers={"X-Accel-Buffering": "no"})
     response.content_type = EVENT_STREAM
     if request.method == "HEAD":
         return response

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from aiohttp import hdrs
 
+from agent.api.http.headers import EXPOSED_HEADERS
 from agent.api.http.route import Route
 from agent.api.page_cache import PAGE_ENTRIES_MAX
 from agent.service.services import RankServices
@@ -33,6 +34,7 @@ def public_headers(status: int) -> dict[str, str]:
     """What lets any web page read a response, and a CDN keep a page for callers without a token."""
     return {
         hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
-        hdrs.CACHE_CONTROL: "public, max-age=1" if status < 400 else "no-store",
+        hdrs.ACCESS_CONTROL_EXPOSE_HEADERS: ", ".join(EXPOSED_HEADERS),
+        hdrs.CACHE_CONTROL: "public, max-age=1" if status < 400 else "private, no-store",
         hdrs.VARY: hdrs.AUTHORIZATION,
     }

@@ -36,7 +36,9 @@ class Cors:
         """Add the headers, before the head of a response is sent."""
         headers = response.headers
         headers[hdrs.X_CONTENT_TYPE_OPTIONS] = "nosniff"
-        if not self._origins:
+        # Without this header, a shared cache may serve the response to callers without a token.
+        headers.setdefault(hdrs.CACHE_CONTROL, "private, no-store")
+        if not self._origins or headers.get(hdrs.ACCESS_CONTROL_ALLOW_ORIGIN) == "*":
             return
         # A cache must not give one page the response for another.
         headers[hdrs.VARY] = f"{headers[hdrs.VARY]}, Origin" if hdrs.VARY in headers else "Origin"

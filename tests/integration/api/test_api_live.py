@@ -97,7 +97,7 @@ async def listening(api: Api, query: str = "", **headers: str) -> AsyncIterator[
     async with api.session.get(url, headers=headers) as response:
         assert response.status == 200, await response.text()
         assert response.content_type == "text/event-stream"
-        assert response.headers["Cache-Control"] == "no-store"
+        assert response.headers["Cache-Control"] == "private, no-store"
         yield Listener(response)
 
 

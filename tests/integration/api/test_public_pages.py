@@ -54,7 +54,8 @@ async def test_no_header_reveals_data(api, headers):
 
 async def test_error_is_readable_by_a_page_and_not_cached(api):
     problem = await api.get(f"{PAGE}?window=week")
-    assert (problem.code, problem.headers["Cache-Control"]) == ("unknown_window", "no-store")
+    assert problem.code == "unknown_window"
+    assert problem.headers["Cache-Control"] == "private, no-store"
     assert problem.headers["Access-Control-Allow-Origin"] == "*"
 
 
