@@ -19,6 +19,8 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from agent.backups.bucket import Bucket
+from agent.backups.object_store import Stored
+from agent.config import NAME
 from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.store.list_folder import FILE_NAME
@@ -154,6 +156,24 @@ def choose(url: str, backups: Sequence[Scheduled], at_ms: int | None) -> dict[st
         f"{url}: has no backup from {rfc3339(at_ms)} or before; the oldest is from"
         f" {rfc3339(backups[0].taken_ms)}"
     )
+
+
+def ring_objects(bucket: Bucket, ring: str | None) -> dict[str, Stored]:
+    """The objects of a ring, or else of all rings, without top-level folders that cannot be read.
+
+    Raises:
+        StoreError: the ring's folder cannot be read, or the only backups could be in such a folder.
+    """
+    objects = bucket.objects(ring) if ring and NAME.fullmatch(ring) else {}
+    failures = []
+    for folder in () if objects else bucket.folders():
+        try:
+            objects |= bucket.objects(folder)
+        except StoreError as error:
+            failures.append(error)
+    if failures and not complete_backups(objects):
+        raise failures[0]
+    return objects
 
 
 def select(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from agent.backups.bucket import Bucket, Stored
+from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     LIST_KEY,
     complete_backups,
@@ -12,6 +12,7 @@ from agent.backups.catalog import (
     part_of,
     read_manifest,
 )
+from agent.backups.object_store import Stored
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
@@ -49,6 +48,7 @@ from agent.store.schema import (
     open_reader,
     open_writer,
 )
+from agent.store.scratch import scratch_folder
 from agent.store.tables import Tables
 from agent.store.writeback import write_out
 
@@ -172,8 +172,8 @@ def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup
     Raises:
         StoreError: the file can't be used.
     """
-    with tempfile.TemporaryDirectory(prefix="tallyring-") as folder:
-        copy = Path(folder) / "copy.db"
+    with scratch_folder() as folder:
+        copy = folder / "copy.db"
         if begins_with(path, MAGIC):
             backup, _ = verify(path, progress)
             unpack(path, backup, copy, progress)

@@ -42,10 +42,10 @@ def backups() -> None:
 def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
     """List the complete backups at URL, oldest first."""
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import select
+    from agent.backups.catalog import ring_objects, select
 
     with file_errors():
-        objects = Bucket(url).objects()
+        objects = ring_objects(Bucket(url), ring)
         documents = [
             _document(each) | {"bytes": sum(objects[p.data_key].size_bytes for p in each.parts)}
             for each in select(url, objects, ring, region)
@@ -76,13 +76,13 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
     Exits with 1 if one is damaged or there is none.
     """
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import choose, select
+    from agent.backups.catalog import choose, ring_objects, select
     from agent.backups.download import parse_when, verify_backup
     from agent.errors import StoreError
 
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
-        stored = select(url, bucket.objects(), ring, region)
+        stored = select(url, ring_objects(bucket, ring), ring, region)
         newest = choose(url, stored, at_ms)
     chosen = stored if when is None else [*newest.values()]
     documents, intact = [], set[str]()

@@ -105,13 +105,13 @@ def _downloaded_files(
 ) -> list[Path]:
     """Download and check all shards of this machine, before any database is replaced."""
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import choose, select
+    from agent.backups.catalog import choose, ring_objects, select
     from agent.backups.download import download_part, parse_when
     from agent.shards import config_of
     from agent.store.backup import SCHEDULED_FOLDER
 
     at_ms, bucket = parse_when(when), Bucket(url)
-    backups = select(url, bucket.objects(), machine.ring.name, region)
+    backups = select(url, ring_objects(bucket, machine.ring.name), machine.ring.name, region)
     parts = choose(url, backups, at_ms)[region].parts
     if len(parts) != machine.ring.shards:
         raise CommandError(

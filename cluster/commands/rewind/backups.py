@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import tempfile
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Scheduled, choose, select
+from agent.backups.catalog import Scheduled, choose, ring_objects, select
 from agent.backups.download import download_part
 from agent.entry import rfc3339, time_ms
 from agent.errors import Refused
 from agent.limits import TIME_MS_MAX
+from agent.store.scratch import scratch_folder
 from cluster.commands.rewind.states import BackupState
 from cluster.commands.terminal import CommandError, file_errors, progress_bar
 
@@ -47,8 +47,8 @@ class Backups:
                     )
                 bucket = Bucket(self.url)
                 backup = self._choose(bucket, option, at_ms)
-                with tempfile.TemporaryDirectory(prefix="tallyring-") as folder:
-                    file = Path(folder, "backup")
+                with scratch_folder() as folder:
+                    file = folder / "backup"
                     for part in backup.parts:
                         target = Path(f"{file}.{part.shard}")
                         download_part(bucket, part, target, with_lists=False, progress=progress)
@@ -62,7 +62,7 @@ class Backups:
 
     def _choose(self, bucket: Bucket, option: str, at_ms: int) -> Scheduled:
         """The nearest backup outside the interval, so that the rewind covers all of it."""
-        backups = select(self.url, bucket.objects(), self.ring, self.region)
+        backups = select(self.url, ring_objects(bucket, self.ring), self.ring, self.region)
         if option == "--from":
             return choose(self.url, backups, at_ms)[self.region]
         for backup in backups:

@@ -1,5 +1,6 @@
 """Uploads, retention and the commands, on a real database and a folder, without an agent."""
 
+import errno
 import os
 import shutil
 import sqlite3
@@ -21,6 +22,7 @@ from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.gradual_files import STEP_BYTES
 from agent.store.lock import DATABASE
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.s3 import s3_environment
 from tests.integration.fixtures.store_rig import SqliteBench
 
 MINUTE, DAY = 60_000, 86_400_000
@@ -203,5 +205,39 @@ async def test_restore_explains_why_no_backup_fits(machine, arguments, setting, 
 
 async def test_a_missing_folder_or_library_is_explained(tmp_path, monkeypatch):
     assert "no such folder" in await Cli().fails("backups", "list", tmp_path / "typo")
-    monkeypatch.setitem(sys.modules, "obstore.store", None)
-    assert "tallyring[backup]" in await Cli().fails("backups", "list", tmp_path)
+    monkeypatch.setitem(sys.modules, "agent.backups.s3_store", None)
+    with s3_environment("http://127.0.0.1:1"):
+        assert "tallyring[backup]" in await Cli().fails("backups", "list", "s3://bucket")
+
+
+async def test_foreign_entries_are_skipped_but_an_unreadable_backup_is_not(machine, monkeypatch):
+    machine.back_up(1)
+    machine.back_up()
+    unreadable = {machine.store / name for name in ("lost+found", "private", "ring/lost+found")}
+    for folder in unreadable:
+        folder.mkdir()
+    newest = machine.store / machine.backups()[-1].parts[0].folder
+    for folder in (machine.store, machine.store / "ring/eu", newest):
+        (folder / "bell\a").touch()
+        (folder / os.fsdecode(b"\xff")).mkdir()
+        (folder / "broken").symlink_to("missing")
+        (folder / "loop").symlink_to("loop")
+        os.mkfifo(folder / "pipe")
+    iterdir = Path.iterdir
+
+    def guarded(path):  # permissions would not stop root
+        if path in unreadable:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return iterdir(path)
+
+    monkeypatch.setattr(Path, "iterdir", guarded)
+    commands = (
+        ("backups", "verify", machine.store),
+        ("restore", machine.store, "latest", machine.config()),
+    )
+    assert len((await Cli().answers("backups", "list", machine.store))["backups"]) == 2
+    for command in commands:
+        await Cli().says(*command)
+    unreadable.add(newest)
+    for command in commands:
+        assert "Permission denied" in await Cli().fails(*command)

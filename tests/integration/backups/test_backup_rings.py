@@ -14,8 +14,9 @@ import psutil
 import pytest
 from redis.asyncio import Redis
 
-from agent.backups.bucket import PART_BYTES, Bucket
+from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups, finished_parts
+from agent.backups.s3_store import PART_BYTES
 from agent.errors import StoreError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled

@@ -1,0 +1,43 @@
+"""Temporary folders in TMPDIR. The next run removes those of a process that was killed."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from agent.store.lock import flush_lock
+
+PREFIX = "tallyring-scratch-"
+
+
+@contextmanager
+def scratch_folder() -> Iterator[Path]:
+    """Create a private folder, which is locked while it is in use. Raises OSError."""
+    _remove_abandoned()
+    while True:
+        with tempfile.TemporaryDirectory(prefix=PREFIX) as name:
+            try:
+                handle = os.open(name, os.O_RDONLY)
+            except FileNotFoundError:
+                continue
+            try:
+                with suppress(OSError):  # where folders cannot be locked, none is removed
+                    fcntl.flock(handle, fcntl.LOCK_SH)
+                if Path(name).exists():  # another run can remove it before it is locked
+                    yield Path(name)
+                    return
+            finally:
+                os.close(handle)
+
+
+def _remove_abandoned() -> None:
+    for folder in Path(tempfile.gettempdir()).glob(f"{PREFIX}*/"):
+        with suppress(OSError):
+            if folder.lstat().st_uid == os.geteuid():
+                with flush_lock(folder, fcntl.LOCK_EX):
+                    shutil.rmtree(folder)
