@@ -253,6 +253,55 @@ async def test_shards_are_added_with_an_external_redis(new_namespace, cleanup, t
     assert "initContainers" not in group["spec"]["template"]["spec"]
 
 
+async def test_a_stalled_first_rollout_is_completed(new_namespace):
+    namespace = new_namespace("stalled")
+    install(namespace, image="wrong")
+    await pods_of(namespace, Network(), 3)
+
+    def images():
+        pods = namespace.get("pods -l app=tallyring").values()
+        return [pod["spec"]["containers"][0]["image"] for pod in pods]
+
+    notes = namespace.run(f"{UPGRADE} --set image=right")
+    await eventually(lambda: images()[0], equals="wrong", poll_s=POLL_S)
+    (command,) = blocks("Repair a first installation", "sh")
+    assert command.strip() in notes
+    namespace.run(command)
+    await eventually(images, equals=["right", "right"], poll_s=POLL_S)
+
+
+async def test_readers_serve_while_every_disk_is_full(new_namespace, cleanup):
+    network, namespace = Network(), new_namespace("full")
+    install(namespace, "Readers", settings=SETTINGS)
+    pods = await pods_of(namespace, network, 4)
+    start(cleanup, pods.values())
+    agents, (reader,) = behind("tallyring", pods), behind("tallyring-readers", pods)
+    game = Game(namespace)
+    async with game.session:
+        await game.set_clocks(agents)
+        await game.succeeds(agents[0], "PUT", BOARD, DEFINITION)
+        await game.write(cycle(agents))
+        for pod in agents:
+            await game.shows_totals(pod)
+        for pod in agents:
+            pod.stop(signal.SIGTERM)
+            minimum = {"name": "TALLYRING_AGENT_DISK_FREE_MIN_BYTES", "value": str(2**60)}
+            pod.container["env"].append(minimum)
+            pod.start()
+
+        async def reasons(pod):
+            with suppress(aiohttp.ClientError):
+                _, probe = await ask(game.session, "GET", f"http://{pod.address}:7401/readyz")
+                return probe["reasons"]
+
+        for pod in agents:
+            await eventually(partial(reasons, pod), equals=["writes: disk"], poll_s=POLL_S)
+            assert not await pod.is_ready(game.session)
+        await game.ready([reader])
+        await game.shows_totals(reader)
+        await game.succeeds(reader, "GET", BOARD)
+
+
 async def test_groups_are_fixed_and_volumes_grow(new_namespace):
     namespace = new_namespace("volumes")
     install(namespace, shards=2, agents={"groups": 1, "storageClass": "expandable"})
