@@ -40,8 +40,8 @@ async def ready(call: Call) -> Response:
     """Check readiness.
 
     Returns 503 with the reasons if the agent is not ready. Unreachable peers do not affect
-    readiness. This route is unauthenticated, so the reasons omit addresses and paths; see GET
-    /v1/ring for details.
+    readiness. This route is unauthenticated, so the reasons omit paths, and addresses other than
+    the seeds that an empty agent waits for; see GET /v1/ring for details.
     """
     reasons = await why_not_ready(call.services, ready_for(call), _selected_shards(call))
     return readiness_response(call, reasons)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+NEW_RING_HINT = "for the first agent of a new ring, run 'tallyring ring init --config FILE'"
 OLD_MS = 30_000  # older ranks are a problem
 GONE = ("left", "removed")
 
@@ -51,12 +52,13 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
         if not _met(each) and not is_new(each) and not _has_other_secret(each)
     ]
     seeds = [] if _peers(ring) else ring["identity"]["unread"]
+    is_joining = "joining" in ring.get("refuses", {})
     if seeds:
         problems.append(
             Problem(
                 f"{ring['agent']} has no peers and is waiting for its seeds: " + ", ".join(seeds),
                 "start the seeds, or correct ring.seeds or the ring secret; agents join"
-                " automatically",
+                " automatically" + (f"; {NEW_RING_HINT}" if is_joining else ""),
             )
         )
     problems += [Problem(alarm) for alarm in ring["alarms"]]
@@ -79,7 +81,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             )
         )
     ranks = ranks_of(ring)
-    if "joining" in ring.get("refuses", {}):
+    if is_joining:
         if not seeds:
             problems.append(
                 Problem(

@@ -9,17 +9,20 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from urllib.parse import urlsplit
 
 import structlog
 
 from agent.errors import Indefinite, Refused, Unavailable
 from agent.gossip.peers import JOINING, Peers
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+from agent.startup.new_ring import forget_new_ring, is_new_ring
 
 logger = structlog.get_logger()
 
 POLL_S = 0.02
 RETRY_S = 1.0
+NEW_RING_HINT = "start a seed, or declare a new ring with 'tallyring ring init --config FILE'"
 
 
 async def begin_joining(peers: Peers) -> None:
@@ -40,10 +43,30 @@ async def begin_joining(peers: Peers) -> None:
 
 async def finish_joining(peers: Peers) -> None:
     """Wait until the agent has the ring's data, then admit clients."""
-    if peers.joined.is_set():
-        return
-    while not has_joined(peers):  # noqa: ASYNC110 -- the condition also changes with time
+    if not peers.joined.is_set():
+        await _wait_for_data(peers)
+        await _admit_clients(peers)
+    forget_new_ring(peers.config.agent.data_dir)
+
+
+def missing_seeds(peers: Peers) -> list[str]:
+    """The addresses of the seeds that an empty agent waits for; none once it knows a peer."""
+    if peers.joined.is_set() or peers.others():
+        return []
+    urls = peers.seeds.unreached(peers.state.ring) or peers.seeds.urls
+    return sorted(urlsplit(url).netloc.rpartition("@")[2] for url in urls)
+
+
+async def _wait_for_data(peers: Peers) -> None:
+    folder, logged = peers.config.agent.data_dir, list[str]()
+    while not has_joined(peers, is_declared_new=is_new_ring(folder)):
+        if (seeds := missing_seeds(peers)) and seeds != logged:
+            logger.warning("waiting_for_seeds", seeds=seeds, hint=NEW_RING_HINT)
+            logged = seeds
         await asyncio.sleep(POLL_S)
+
+
+async def _admit_clients(peers: Peers) -> None:
     while not await _store(peers, is_joining=False):  # noqa: ASYNC110 -- the disk may be full
         await asyncio.sleep(RETRY_S)
     del peers.queue.refusing_clients[JOINING]
@@ -51,12 +74,13 @@ async def finish_joining(peers: Peers) -> None:
     logger.info("ring_joined", cells=peers.queue.cells)
 
 
-def has_joined(peers: Peers) -> bool:
+def has_joined(peers: Peers, *, is_declared_new: bool = False) -> bool:
     """Whether this agent has the full log of a complete peer, or is part of a new ring.
 
     Only the end of a log carries `times`, and only complete agents originate them. In a new ring
     nobody may be complete yet: there, all known members and all that respond must have been read.
-    An agent that has read nobody needs seeds that cannot lead to another agent.
+    An agent that has read nobody needs seeds that cannot lead to another agent, or an operator's
+    declaration.
     """
     state, seeds = peers.state, peers.seeds
     if state.caught_up or state.times:
@@ -69,7 +93,7 @@ def has_joined(peers: Peers) -> bool:
     read = peers.logs_read()
     if any(agent.name not in read for agent in peers.others()):
         return False
-    return bool(read) or seeds.founds_ring(state.ring)
+    return bool(read) or is_declared_new or seeds.founds_ring(state.ring)
 
 
 async def _store(peers: Peers, *, is_joining: bool) -> bool:

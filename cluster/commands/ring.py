@@ -32,6 +32,7 @@ WRONG = 1  # exit code where something is wrong with the ring
 LAZY = {  # these load parts of the agent
     "Commands": {
         "add": ("ring_add.add", "Write the configuration for a new agent."),
+        "init": ("ring_init.init", "Declare that this agent is the first of a new ring."),
         "rotate-secret": (
             "ring_rotate_secret.rotate_secret",
             "Rotate the ring secret without downtime.",

@@ -10,6 +10,7 @@ from agent.errors import Refused
 from agent.projection.status import Phase
 from agent.region.shard_client import Answer, Request, ShardCall
 from agent.service.services import RankServices, Services
+from agent.startup.joining import missing_seeds
 from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
@@ -64,6 +65,8 @@ async def ask_local_shards(
 @SHARD_READY
 async def _reasons(services: Services, served: str) -> list[str]:
     reasons = [*await _store_reasons(services), *_write_reasons(services.queue)]
+    if seeds := missing_seeds(services.peers):
+        reasons.append(f"seeds: waiting for {', '.join(seeds)}")
     return reasons + _rank_reasons(services) if served == "ranks" else reasons
 
 

@@ -221,7 +221,9 @@ def test_the_quick_start_runs(tmp_path: Path) -> None:
                 running.append(subprocess.Popen(shlex.split(block.body), cwd=ROOT))
                 config = Path(shlex.split(block.body)[-1]).read_text()
                 addresses += re.findall(r'listen = "(.*)"', config)
-                alone = '{"ready":false,"reasons":["writes: joining"]}'
+                (seed,) = re.findall(r'seeds = \["http://(.*)"', config)
+                reasons = f'"writes: joining","seeds: waiting for {seed}"'
+                alone = f'{{"ready":false,"reasons":[{reasons}]}}'
                 expected = alone if len(addresses) == 1 else '{"ready":true,"reasons":[]}'
                 for address in addresses:
                     _says(f"curl -s {address}/readyz || true", "text", expected)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 from contextlib import closing, suppress
 from functools import partial
 
 import aiohttp
+import pytest
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
@@ -19,6 +22,7 @@ from tests.integration.fixtures.local_ring_rig import (
     members,
     process_at,
     send,
+    show,
 )
 from tests.waiting import eventually
 
@@ -27,12 +31,12 @@ MEMBERS = 2_000
 
 
 async def start_unready(session, ring, name, path, reasons):
-    """Start an agent, and wait for these reasons from its readiness probe."""
+    """Start an agent, and wait for this first reason from its readiness probe."""
     ring.launch(name)
 
     async def reported():
         with suppress(aiohttp.ClientError):
-            return (await answer(session, ring[name], "GET", path))[1]["reasons"]
+            return (await answer(session, ring[name], "GET", path))[1]["reasons"][:1]
 
     await eventually(reported, equals=reasons)
 
@@ -133,3 +137,39 @@ async def test_shard_that_has_joined_does_not_forward_to_one_that_has_not(sessio
             await send(session, new, "POST", ENTRIES, {"member": members(0, 1)[0], "add": 1})
         finally:
             os.kill(paused, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_new_ring_starts_one_agent_at_a_time_after_init(session, shards):
+    settings = SETTINGS | {"ring": {**SETTINGS["ring"], "shards": shards}}
+    async with LocalRing([], settings=settings) as ring:
+        first, second = [await ring.add(name, start=False) for name in "ab"]
+        for name in "ab":
+            ring.change(name, "ring", "seeds", [first.url, second.url])
+        seed = f"127.0.0.1:{second.port}"
+
+        async def waits_for_its_seed():
+            await start_unready(session, ring, "a", "/readyz", ["writes: joining"])
+            _, probe = await answer(session, first, "GET", "/readyz")
+            assert probe["reasons"][1:] == [f"seeds: waiting for {seed}"]
+
+        await waits_for_its_seed()
+        await eventually(lambda: f'{{"seeds": ["{seed}"]' in first.log.read_text())
+        status = (await Cli(first).call("status")).output
+        assert (seed in status, "ring init" in status) == (True, True)
+
+        await Cli().says("ring", "init", "--config", first.config)
+
+        async def all_shards_are_ready():
+            return (await answer(session, first, "GET", "/readyz?shard=all"))[0] == 200
+
+        await eventually(all_shards_are_ready)
+        await send(session, first, "PUT", "/v1/boards/b", SUM.document())
+        await send(session, first, "POST", ENTRIES, {"member": "ann", "add": 42})
+        await ring.start("b")
+        await show(session, ring, {"ann": 42})
+
+        for name in "ab":
+            ring.kill(name)
+        shutil.rmtree(first.data_dir)
+        await waits_for_its_seed()  # the declaration is lost with the disk
