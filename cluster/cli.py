@@ -29,7 +29,7 @@ COMMANDS = {
     },
     "Boards": {
         "board": ("board.board", "List, show, define, reset and retire boards."),
-        "tier": ("tiers.tier", "Show, set and import the tiers of a league."),
+        "tier": ("tiers.tier", "Show, set, import and export a league's tiers."),
         "certify": ("certify.certify", "Revise a window, or certify it without some agents."),
         "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
@@ -38,6 +38,7 @@ COMMANDS = {
         "unban": ("bans.unban", "Lift a ban."),
         "disqualify": ("disqualify.disqualify", "Remove a member from one window, or undo that."),
         "bans": ("bans.bans", "List active bans."),
+        "disqualifications": ("disqualify.disqualifications", "List disqualifications."),
         "results": ("results.results", "List a member's stored results."),
         "retract": ("results.retract", "Permanently retract one result."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),

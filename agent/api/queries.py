@@ -130,6 +130,11 @@ BOARD = Query(
     "board", "string", "Return only bans that apply to this board, including global bans."
 )
 MEMBER = Query("member", "string", "Return only this member's bans, on a single page.")
+DISQUALIFIED = (
+    Query("board", "string", "Return only the disqualifications on this board."),
+    Query("window", "string", "With `board`: only in this window, by ID, name or `previous:NAME`."),
+    Query("member", "string", "Return only this member's disqualifications, on a single page."),
+)
 ROWS = Query("limit", "integer", "Maximum number of rows; default 100.", None, 1, PAGE_MEMBERS_MAX)
 VERSION = Query("version", "integer", "Certified version; defaults to the current one.")
 FORMAT = Query("format", "string", "`json`, or `jsonl` to export all rows as signed JSON Lines.")

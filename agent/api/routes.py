@@ -28,6 +28,7 @@ from agent.api.queries import (
     CURSOR,
     DEFINITION_CODES,
     DETAILS,
+    DISQUALIFIED,
     DRY_RUN,
     EXACT,
     FINAL_CODES,
@@ -103,6 +104,7 @@ from agent.service import (
     results,
     rewind,
     score_rank,
+    stored_tiers,
     windows,
 )
 from agent.service.admin import (
@@ -515,6 +517,13 @@ _CORRECTIONS = (
 _LEAGUES = (
     Route(
         "GET",
+        "/v1/boards/{board}/groups/{grouping}/tiers",
+        stored_tiers.list_tiers,
+        query=(NAME_CURSOR, LIMIT),
+        codes=("unknown_board", "busy"),
+    ),
+    Route(
+        "GET",
         "/v1/boards/{board}/groups/{grouping}/tiers/{member}",
         leagues.show_tier,
         query=(AFTER, MAX_LAG),
@@ -614,6 +623,13 @@ _MODERATION = (
         bans.list_bans,
         query=(BOARD, MEMBER, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
         codes=("too_stale",),
+    ),
+    Route(
+        "GET",
+        "/v1/disqualifications",
+        disqualifications.list_disqualifications,
+        query=(*DISQUALIFIED, NAME_CURSOR, LIMIT, AFTER),
+        codes=("unknown_board", "unknown_window", "too_stale", "busy"),
     ),
     Route(
         "PUT",

@@ -49,6 +49,13 @@ def window_scope(board: str, generation: int, window: str) -> str:
     return f"{board}{_SEPARATOR}{generation}{_SEPARATOR}{window}"
 
 
+def window_in(scope: str) -> tuple[str, int, str] | None:
+    """The board, generation and window ID of a disqualification's scope; None for other bans."""
+    board, _, rest = scope.partition(_SEPARATOR)
+    generation, _, window = rest.partition(_SEPARATOR)
+    return (board, int(generation), window) if generation.isdecimal() else None
+
+
 def board_in(scope: str) -> str:
     """The board of a scope; empty for all boards."""
     return scope.partition(_SEPARATOR)[0]

@@ -6,7 +6,7 @@ import { html, useState } from "./html.js";
 import { ProblemBox, Table } from "./parts.js";
 import { BandFields, GroupingFields } from "./reward-fields.js";
 import { WindowFields } from "./window-fields.js";
-import { RULES, TIES, boardLink, definitionWords, number, optionWords, valueWords } from "./words.js";
+import { RULES, TIES, boardLink, definitionWords, number, optionWords, plural, valueWords } from "./words.js";
 
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
 const UNTIMED = ["distinct", "unique", "trend"]; // rules without timestamps or a score range
@@ -148,13 +148,15 @@ function AddLimits({ limits, columns, set }) {
 }
 
 function Preview({ result, isNew, reset, save }) {
-  const { board, changes = [], changed, created, definition, warnings = [] } = result;
+  const { board, changes = [], changed, created, definition, warnings = [], dropped_tiers: dropped = [] } = result;
   if (isNew && !created) {
     return html`<article class="problem" role="alert">
       The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
     </article>`;
   }
-  const alerts = warnings.map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
+  const losses = dropped.map(({ grouping, tier, members }) =>
+    `${members === null ? "An unknown number of members" : plural(members, "member")} will lose the tier ${tier} in ${grouping}.`);
+  const alerts = [...warnings, ...losses].map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
   if (!changed) return html`<article role="status"><p>Nothing would change.</p>${alerts}</article>`;
   let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
   if (created) [what, button] = [`${board} will be created in every region.`, "Define"];

@@ -1,8 +1,8 @@
-// Removes a member from one window, or reinstates it.
+// Removes a member from one window, reinstates it, and lists a member's disqualifications.
 import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { html } from "./html.js";
-import { ProblemBox, Reason, Time } from "./parts.js";
-import { scoreText, windowWords } from "./words.js";
+import { ProblemBox, Reason, Table, Time } from "./parts.js";
+import { boardLink, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 
@@ -41,4 +41,22 @@ export function Disqualification({ view, member, isFinal, changed }) {
           </form>`}
     ${isFinal && html`<p class="note">The final standings change only when you revise them.</p>`}
     <${ProblemBox} problem=${change.problem ?? problem} />`;
+}
+
+export function MemberDisqualifications({ member }) {
+  const { data, problem } = usePolled(() => get(`v1/disqualifications?${new URLSearchParams({ member })}`), EVERY_MS, member);
+  const rows = data?.disqualifications ?? [];
+  if (!rows.length && !problem) return null;
+  const columns = [
+    ["board", (row) => row.board, "name"],
+    ["window", ({ board, window }) => html`<a href=${boardLink(board, { window })}>${windowWords(window)}</a>`],
+    ["since", (row) => html`<${Time} at=${row.since} />`, "detail"],
+    ["by", (row) => (row.by === "until" ? "an expired ban" : html`<bdi>${row.by}</bdi>`), "detail"],
+    ["reason", (row) => html`<bdi>${row.reason}</bdi>`, "detail"],
+  ];
+  return html`<article>
+    <h2>Disqualifications</h2>
+    <${ProblemBox} problem=${problem} />
+    ${rows.length > 0 && html`<${Table} columns=${columns} rows=${rows} keyOf=${(row) => `${row.board} ${row.window}`} stacks />`}
+  </article>`;
 }

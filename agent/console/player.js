@@ -3,6 +3,7 @@ import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
 import { Breakdown } from "./breakdown.js";
 import { Correction } from "./correction.js";
+import { MemberDisqualifications } from "./disqualification.js";
 import { html, useRef, useState } from "./html.js";
 import { MemberTiers } from "./league.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
@@ -137,6 +138,7 @@ function Overview({ name, boards, places, bans, profile, problem, change, isAdmi
       ${isUnseen && html`<p class="note">${BY_ID}</p>`}
       ${ranks.length > 0 && html`<${Places} member=${name} rows=${ranks} />`}
     </article>
+    ${isAdmin && html`<${MemberDisqualifications} member=${name} />`}
     <${MemberTiers} member=${name} boards=${[...ranked, ...others]}
       played=${[...ranks, ...(past.rows ?? [])].map(({ board }) => board)} />
     <${PastResults} member=${name} past=${past} />

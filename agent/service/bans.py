@@ -5,6 +5,7 @@ A ban wins over any score, in every region, whatever arrives later; how: agent/b
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated, Any
 
 import msgspec
@@ -265,35 +266,40 @@ class ListBans(ReadAfter):
 @action("admin", boards="any", placement="policy_copy")
 async def list_bans(context: Context, request: ListBans) -> BansAnswer:
     """List active bans."""
-    board, cursor = request.board, request.cursor
-    start = b"" if cursor is None else name_bytes(cursor, "cursor")
-    limit = request.limit
-    state = context.services.queue.state
 
-    def shown(member: bytes, ban: Ban) -> bool:
-        if state.erased.closed(member) or ban.scope != board_in(ban.scope):
-            return False
-        return ban.scope == EVERYWHERE or (
-            context.caller.allows(ban.scope) if board is None else ban.scope == board
-        )
+    def is_shown(scope: str) -> bool:
+        if scope == EVERYWHERE or scope != board_in(scope):
+            return scope == EVERYWHERE
+        return context.caller.allows(scope) if request.board is None else scope == request.board
 
-    if request.member is not None:
-        name = name_bytes(request.member)
-        bans = await context.services.readers.read(lambda snapshot: snapshot.bans_of(name))
-        return BansAnswer([_listed(name, ban) for ban in bans if shown(name, ban)], None)
+    bans, following = await active_bans(context.services, request, is_shown)
+    return BansAnswer([_listed(member, ban) for member, ban in bans], following)
 
-    def read(snapshot: SqliteSnapshot) -> BansAnswer:
-        answer, member, cells_read = BansAnswer([], None), start, 0
+
+async def active_bans(
+    services: Services, request: ListBans, is_shown: Callable[[str], bool]
+) -> tuple[list[tuple[bytes, Ban]], str | None]:
+    """A page of (member, ban) in the scopes that are shown, and the next cursor."""
+    start = b"" if request.cursor is None else name_bytes(request.cursor, "cursor")
+    only = None if request.member is None else name_bytes(request.member)
+    erased = services.queue.state.erased
+
+    def shown(member: bytes, bans: list[Ban]) -> list[tuple[bytes, Ban]]:
+        return [(member, ban) for ban in bans if is_shown(ban.scope) and not erased.closed(member)]
+
+    def read(snapshot: SqliteSnapshot) -> tuple[list[tuple[bytes, Ban]], str | None]:
+        if only is not None:
+            return shown(only, snapshot.bans_of(only)), None
+        page, member, cells_read = list[tuple[bytes, Ban]](), start, 0
         while members := snapshot.members_after(BANS_SPACE, member, 1_000):
             for member, slots in members:
                 cells_read += len(slots)
-                answer.bans += [_listed(member, b) for b in bans_in(slots) if shown(member, b)]
-                if len(answer.bans) >= limit or cells_read >= PAGE_CELLS_MAX:
-                    answer.next = member.decode(errors="replace")
-                    return answer
-        return answer
+                page += shown(member, bans_in(slots))
+                if len(page) >= request.limit or cells_read >= PAGE_CELLS_MAX:
+                    return page, member.decode(errors="replace")
+        return page, None
 
-    return await context.services.readers.read(read)
+    return await services.readers.read(read)
 
 
 def _listed(member: bytes, ban: Ban) -> ListedBan:

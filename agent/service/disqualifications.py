@@ -1,4 +1,4 @@
-"""Actions that remove a member from one window, and undo that.
+"""Actions that remove a member from one window, undo that, and list such members.
 
 A disqualification is a ban whose scope is that window; see agent/boards/bans.py.
 """
@@ -10,14 +10,22 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.bans import window_in
 from agent.boards.catalog import BoardWindow
 from agent.boards.expired_bans import expired_ban
 from agent.boards.finals import Final
 from agent.crdt.fingerprint import is_value
 from agent.crdt.space import BANS_SPACE
-from agent.entry import name_bytes
+from agent.entry import name_bytes, rfc3339
+from agent.errors import Malformed
 from agent.replica.moderation import ContinueBans, LiftBan, SetBan
-from agent.service.bans import BY_CHARACTERS_MAX, REASON_CHARACTERS_MAX, checked_reason
+from agent.service.bans import (
+    BY_CHARACTERS_MAX,
+    REASON_CHARACTERS_MAX,
+    ListBans,
+    active_bans,
+    checked_reason,
+)
 from agent.service.dispatch import Context, Request, action
 from agent.service.erasures import cell_counts
 from agent.service.services import Services
@@ -122,3 +130,67 @@ def _answer(
         position=services.position(receipt.state),
         scored=scored,
     )
+
+
+class ListedDisqualification(msgspec.Struct):
+    """A member that is removed from a window. `by` is `until` if an expired ban keeps it out."""
+
+    member: str
+    board: str
+    window: str
+    since: str
+    reason: str
+    by: str
+
+
+class DisqualificationPage(msgspec.Struct):
+    """A page sorted by member, possibly short or empty. Pass `next` as `cursor` until it is null.
+
+    window: the ID of the requested window, if any.
+    """
+
+    disqualifications: list[ListedDisqualification]
+    window: str | None
+    next: str | None
+
+
+class ListDisqualifications(ListBans):
+    """A page of disqualifications, optionally of one member, one board or one of its windows."""
+
+    window: str | None = None
+
+
+@action("admin", boards="any", placement="policy")
+async def list_disqualifications(
+    context: Context, request: ListDisqualifications
+) -> DisqualificationPage:
+    """List disqualifications, except those from before a board's reset."""
+    services, catalog = context.services, context.services.queue.state.catalog
+    board = None if request.board is None else catalog.board(request.board)
+    window = None
+    if request.window is not None:
+        if board is None:
+            raise Malformed("requires `board`", field="window")
+        window = board.resolve(request.window, services.board_now_ms()).id
+
+    def is_shown(scope: str) -> bool:
+        if (place := window_in(scope)) is None or (its := catalog.find(place[0])) is None:
+            return False
+        is_current = its.definition is not None and its.generation == place[1]
+        is_requested = request.board in (None, its.name) and window in (None, place[2])
+        return is_current and is_requested and context.caller.allows(its.name)
+
+    bans, following = await active_bans(services, request, is_shown)
+    rows = [
+        ListedDisqualification(
+            member.decode(errors="replace"),
+            place[0],
+            place[2],
+            rfc3339(ban.at_ms),
+            ban.reason,
+            ban.by,
+        )
+        for member, ban in bans
+        if (place := window_in(ban.scope))
+    ]
+    return DisqualificationPage(rows, window, following)

@@ -9,8 +9,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from agent.boards.leagues import find_league
-from agent.crdt import tier
-from agent.entry import Name, check_in_path, name_bytes, rfc3339
+from agent.entry import Name, check_in_path, name_bytes
 from agent.errors import Indefinite, MemberErased, Refused
 from agent.finals.leagues.loop import SHARD_DECISIONS, SHARD_MOVES
 from agent.finals.leagues.moves import Decision, Moves, MovesQuery
@@ -23,6 +22,7 @@ from agent.replica.operation import Imported
 from agent.service.answers import EntryProblem, entry_problems
 from agent.service.dispatch import Context, FreshRead, Request, action
 from agent.service.services import Services
+from agent.service.stored_tiers import listed_tier
 
 
 class TierChoice(msgspec.Struct, forbid_unknown_fields=True):
@@ -110,13 +110,10 @@ async def show_tier(context: Context, request: ShowTier) -> TierAnswer:
     keys = league.tier_key(member), league.seating_key(state.inc)
     values = await services.readers.read(lambda snapshot: snapshot.values_of(keys))
     cell, seating = map(values.get, keys)
-    name = league.tier_in(cell)
+    row = listed_tier(league, member, cell)
     answer = TierAnswer(
-        request.board, request.grouping, request.member, name, "default", None, False, *fresh
+        request.board, request.grouping, row.member, row.tier, row.source, row.since, False, *fresh
     )
-    if cell is not None and tier.name_in(cell) == name:
-        answer.source = "administrator" if tier.is_assigned(cell[1]) else "result"
-        answer.since = rfc3339(cell[0])
     if window is not None and (cell is None or cell[0] < window.start_ms):
         answer.pending = not league.can_seat(window, seating)
     return answer

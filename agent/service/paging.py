@@ -8,10 +8,10 @@ cells that are read for one page is limited, so a page may be short or empty and
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from operator import attrgetter
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
@@ -129,6 +129,25 @@ def _cells(
     while cells := snapshot.slots_from(space, member, prefix, last, CELLS_AT_ONCE):
         yield from (PageCell(space, slot[1:], value) for slot, value in cells)
         last = cells[-1][0]
+
+
+class _MemberRow(Protocol):
+    member: str
+
+
+_RowT = TypeVar("_RowT", bound=_MemberRow)
+
+
+def merge_by_member(
+    pages: Sequence[tuple[list[_RowT], str | None]], limit: int
+) -> tuple[list[_RowT], str | None]:
+    """Merge each shard's rows and `next`, up to the last member that every shard has passed."""
+    rows = sorted((row for page, _ in pages for row in page), key=lambda row: row.member)
+    ends = [end for _, end in pages if end is not None]
+    if len(rows) > limit:
+        ends.append(rows[limit - 1].member)
+    end = min(ends, default=None)
+    return [row for row in rows if end is None or row.member <= end], end
 
 
 # The board's generation, the window's id, the direction, and a row of Redis.

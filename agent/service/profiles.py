@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import chain
 from typing import Annotated, Any
 
 import msgspec
@@ -26,6 +25,7 @@ from agent.region.writing import DATA_DECODERS
 from agent.replica.profiles import ProfileChange, entry_error
 from agent.service.answers import EntryProblem, entry_problems
 from agent.service.dispatch import Context, FreshRead, Merged, Request, action
+from agent.service.paging import merge_by_member
 from agent.service.services import Services
 from agent.store.profiles import profiles_after, read_profiles
 from agent.store.snapshot import SqliteSnapshot
@@ -146,13 +146,8 @@ class ListProfiles(Request):
 
 
 def _merge_pages(_: Context, request: ListProfiles, parts: Sequence[ProfilePage]) -> ProfilePage:
-    """The profiles up to the last member that every shard has passed."""
-    rows = sorted(chain(*(part.profiles for part in parts)), key=lambda row: row.member)
-    ends = [part.next for part in parts if part.next is not None]
-    if len(rows) > request.limit:
-        ends.append(rows[request.limit - 1].member)
-    end = min(ends, default=None)
-    return ProfilePage([row for row in rows if end is None or row.member <= end], end)
+    pages = [(part.profiles, part.next) for part in parts]
+    return ProfilePage(*merge_by_member(pages, request.limit))
 
 
 @action("read", load=Reads.FRIENDS, placement=Merged(_merge_pages))

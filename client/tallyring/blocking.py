@@ -200,6 +200,7 @@ class Client(Blocking[AsyncClient]):
     ban = waits(AsyncClient.ban)
     unban = waits(AsyncClient.unban)
     ban_status = waits(AsyncClient.ban_status)
+    disqualifications = iterates(AsyncClient.disqualifications)
     disqualify = waits(AsyncClient.disqualify)
     reinstate = waits(AsyncClient.reinstate)
     erase = waits(AsyncClient.erase)

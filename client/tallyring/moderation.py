@@ -57,6 +57,15 @@ class Disqualification:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ListedDisqualification(Disqualification):
+    """A disqualification, with its member and window."""
+
+    member: str
+    board: str
+    window: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
     """A breakdown of a member's score.
 

@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 import click
@@ -321,9 +323,10 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
         )
         if dry_run:
             _warn(planned)
-            _would(api, name, what, _changes(planned))
+            _would(api, name, what, planned)
             return
-        confirm("\n".join((f"{name}{_sizes(api, name)} would {what}.", *_changes(planned))))
+        sentence = f"{name}{_sizes(api, name)} would {what}."
+        confirm("\n".join((sentence, *_changes(planned), *_dropped_tiers(planned))))
     answer = api.send("POST", path, definition)
     _warn(answer)
     api.show(answer, lambda: _changed(answer, False))
@@ -344,7 +347,7 @@ def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     """
     what = "be retired: its keys in every region's Redis would be removed"
     if dry_run:
-        _would(api, name, what)
+        _would(api, name, what, {})
         return
     if not yes and is_interactive(api.as_json):
         confirm(f"{safe(name)}{_sizes(api, name)} would {what}.")
@@ -391,8 +394,8 @@ def _lost(answer: dict[str, Any]) -> Table:
     return made
 
 
-def _would(api: Api, name: str, what: str, changes: tuple[str, ...] = ()) -> None:
-    """Say what a command would do to an existing board."""
+def _would(api: Api, name: str, what: str, planned: dict[str, Any]) -> None:
+    """Say what a command would do to an existing board, given the agent's preview."""
     known = api.get(f"/v1/boards/{segment(name)}")
     page = api.get(f"/v1/boards/{segment(name)}/entries", limit=1)
     answer = {
@@ -401,8 +404,10 @@ def _would(api: Api, name: str, what: str, changes: tuple[str, ...] = ()) -> Non
         "generation": known["generation"],
         "members": page["total"],
     }
+    if "dropped_tiers" in planned:
+        answer["dropped_tiers"] = planned["dropped_tiers"]
     sentence = f"{name} ({plural(page['total'], 'member')}) would {what}. Nothing was changed."
-    api.show(answer, lambda: "\n".join((sentence, *changes)))
+    api.show(answer, lambda: "\n".join((sentence, *_changes(planned), *_dropped_tiers(planned))))
 
 
 def _sizes(api: Api, name: str) -> str:
@@ -529,7 +534,22 @@ def _changed(answer: dict[str, Any], dry_run: bool) -> str:
     lines = [f"{answer['board']}: {what} ({version})"]
     if dry_run:
         lines += _changes(answer)
-    return "\n".join(lines)
+    return "\n".join([*lines, *_dropped_tiers(answer)])
+
+
+def _dropped_tiers(answer: dict[str, Any]) -> list[str]:
+    """One line for each league that loses tiers, with the number of members in each."""
+    lines, verb = [], "would lose" if answer.get("preview") else "lost"
+    for league, group in groupby(answer.get("dropped_tiers", ()), itemgetter("grouping")):
+        counts = {safe(each["tier"]): each["members"] for each in group}
+        if None in counts.values():
+            members = "an unknown number of members"
+            details = f"{', '.join(counts)}; a shard did not respond"
+        else:
+            members = plural(sum(counts.values()), "member")
+            details = ", ".join(f"{name} {count:,}" for name, count in counts.items())
+        lines.append(f"  {league}: {members} {verb} their tier ({details})")
+    return lines
 
 
 def _changes(answer: dict[str, Any]) -> tuple[str, ...]:

@@ -1,13 +1,14 @@
-"""`tallyring disqualify` removes a member from one window, or undoes that."""
+"""`tallyring disqualify` removes a member from one window, and `disqualifications` lists them."""
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 import click
 
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.terminal import safe
+from cluster.commands.terminal import Table, safe
 
 
 @click.command(epilog='Example: tallyring disqualify xp previous:week eve --reason "a bot"')
@@ -51,3 +52,32 @@ def _lines(answer: dict[str, Any]) -> str:
             " --revise --dry-run'"
         )
     return "\n".join(lines)
+
+
+@click.command(epilog="Example: tallyring disqualifications --board xp --window previous:week")
+@click.option("--member", help="List only this member's disqualifications.")
+@click.option("--board", help="List only those on this board.")
+@click.option("--window", help="With --board: only in this window, by ID, name or previous:NAME.")
+@click.option("--after", "cursor", help="Start the page after this member.")
+@click.option(
+    "--limit", default=100, show_default=True, type=click.IntRange(1, 1000), help="Page size."
+)
+@api_options
+def disqualifications(api: Api, **query: Any) -> None:
+    """List disqualifications with their window, time and reason."""
+    if query["window"] is not None and query["board"] is None:
+        raise click.UsageError("--window requires --board")
+    answer = api.get("/v1/disqualifications", **query)
+    api.show(answer, lambda: _table(answer))
+
+
+def _table(answer: dict[str, Any]) -> Table | str:
+    rows, cursor = answer["disqualifications"], answer["next"]
+    if not rows and cursor is None:
+        return "no disqualifications"
+    columns = "member", "board", "window", "since", "by", "reason"
+    title = None if cursor is None else f"next page: --after {safe(shlex.quote(cursor))}"
+    table = Table(*columns, title=title)
+    for row in rows:
+        table.add_row(*(safe(row[name]) for name in columns))
+    return table

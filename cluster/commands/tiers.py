@@ -1,8 +1,9 @@
-"""`tallyring tier` shows, sets and imports the tiers of a league's members."""
+"""`tallyring tier` shows, sets, imports and exports the tiers of a league's members."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.export_file import output_option
 from cluster.commands.table_options import apostrophes_option, quotes_option
 from cluster.commands.terminal import CommandError, dry_run_option, plural, safe, say
 
@@ -99,6 +101,35 @@ def import_tiers(
     if dry_run:
         text = f"read {total}, all valid\nNothing was changed."
     api.show({"dry_run": dry_run, "rows": len(tiers), **counts}, lambda: text)
+
+
+@tier.command("export", epilog="Example: tallyring tier export xp league --output tiers.csv")
+@click.argument("board")
+@click.argument("league")
+@output_option
+@api_options
+def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
+    """Export the tiers of LEAGUE as CSV or JSON Lines.
+
+    Members without a certified result or an assigned tier are in the first tier, and are omitted.
+    """
+    from cluster.commands.transfer.listings import pages, write_rows
+    from cluster.tables.text import escape
+
+    pending = False
+
+    def rows() -> Iterator[dict[str, Any]]:
+        nonlocal pending
+        for page in pages(api, _path(board, league)):
+            pending |= page["pending"]
+            yield from page["tiers"]
+
+    columns = dict.fromkeys(("member", "tier", "source", "since"), lambda text: escape(text or ""))
+    count = write_rows(output, rows(), columns)
+    if pending:
+        say("warning: an earlier window may still change these tiers", err=True)
+    text = f"{plural(count, 'tier')} written to {output}"
+    api.show({"rows": count, "pending": pending}, lambda: text)
 
 
 def _read(source: str, names: list[str], options: dict[str, Any]) -> dict[str, str]:

@@ -33,7 +33,7 @@ _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _JSON_ARRAY = re.compile(r"\[\s*([{\]]|$)")
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
-_BOARD_EXPORT_HEADERS = {"rank", "member", "reached_at"}
+_EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
 
@@ -311,7 +311,7 @@ class Records:
             if index not in indexes.values() and len(self.unread) < COLUMNS_MAX:
                 self.unread.setdefault(cell.strip()[:_HEADER_CHARS_MAX], line)
         self.selected.update(indexes)
-        self.is_export = _BOARD_EXPORT_HEADERS.issubset(header)
+        self.is_export = any(names.issubset(header) for names in _EXPORT_HEADERS)
         return indexes
 
 

@@ -19,6 +19,7 @@ from agent.service.boards.score_limits import check_scores_fit
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
+from agent.service.stored_tiers import dropped_tiers
 
 
 class RetiredAnswer(msgspec.Struct):
@@ -128,6 +129,9 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     answer.changed, answer.created = changed, changed and before is None
     if before is not None and before != answer.definition:
         answer.changes = field_changes(before, answer.definition)
+    if current is not None and (is_preview or isinstance(change, Define)):  # a reset deletes them
+        dropped = await dropped_tiers(services, current, catalog.board(change.board))
+        answer.dropped_tiers = dropped or msgspec.UNSET
     answer.preview = is_preview
     return answer
 

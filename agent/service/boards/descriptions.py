@@ -18,6 +18,7 @@ from agent.boards.windows.spec import WindowSpec, series_of
 from agent.durations import duration_text
 from agent.entry import Score, rfc3339
 from agent.service.answers import answer_from, time_text
+from agent.service.stored_tiers import DroppedTier
 
 
 class FullWindow(msgspec.Struct):
@@ -125,6 +126,9 @@ class BoardAnswer(msgspec.Struct):
     Reading a single board also returns `overruled`. Defining or resetting one also returns
     `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
     definition was modified. `warnings` is present if the definition has bands that never match.
+
+    `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
+    previewed.
     """
 
     board: str
@@ -138,6 +142,7 @@ class BoardAnswer(msgspec.Struct):
     changed: bool | UnsetType = UNSET
     created: bool | UnsetType = UNSET
     changes: list[FieldChange] | UnsetType = UNSET
+    dropped_tiers: list[DroppedTier] | UnsetType = UNSET
     preview: bool | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
 

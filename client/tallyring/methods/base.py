@@ -167,11 +167,12 @@ class BaseClient:
         after: Written | str | None = None,
         *,
         ranks: bool = False,
+        **filters: str | None,
     ) -> AsyncGenerator[Any]:
         """Yield the items in `field` of every page, all from the first page's window."""
         query: Query = {"window": window, "limit": PAGE}
         while True:
-            page = await self._read(after, "GET", path, query, ranks=ranks)
+            page = await self._read(after, "GET", path, {**filters, **query}, ranks=ranks)
             for item in page[field]:
                 yield item
             if page["next"] is None:

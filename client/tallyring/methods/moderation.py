@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
 from datetime import datetime
 
 from tallyring.answers import Written, answer
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
 from tallyring.methods.base import BaseClient, given
-from tallyring.moderation import Ban, BanWritten, Disqualified, Erasure, Explanation, Outliers
+from tallyring.moderation import (
+    Ban,
+    BanWritten,
+    Disqualified,
+    Erasure,
+    Explanation,
+    ListedDisqualification,
+    Outliers,
+)
 from tallyring.transport import path_of
 
 
@@ -80,6 +89,20 @@ class ModerationMethods(BaseClient):
         path = path_of("boards", board, "windows", window, "disqualifications", member)
         query = {"reason": reason}
         return answer(Disqualified, await self._request_with_region("DELETE", path, None, query))
+
+    async def disqualifications(
+        self,
+        *,
+        member: str | None = None,
+        board: str | None = None,
+        window: str | None = None,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[ListedDisqualification]:
+        """Yield all disqualifications, or those of a member, a board or one of its windows."""
+        async for row in self._items_by_cursor(
+            "/v1/disqualifications", "disqualifications", window, after, member=member, board=board
+        ):
+            yield answer(ListedDisqualification, row)
 
     async def erase(self, member: str) -> Erasure:
         """Erase a member in every region, and permanently block its name."""

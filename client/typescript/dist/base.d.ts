@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8f796af868aca1fd
+// Made by `make typescript` from c7afd23bbceb5ef1
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
@@ -44,7 +44,7 @@ export declare class BaseClient {
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     protected requestWithRegion(method: string, where: string, options: Options): Promise<any>;
     /** Yield the items in `field` of every page, all from the first page's window. */
-    protected itemsByCursor(where: string, field: string, given?: Reading, ranks?: boolean): AsyncGenerator<any>;
+    protected itemsByCursor(where: string, field: string, given?: Reading, ranks?: boolean, filters?: Query): AsyncGenerator<any>;
     /** Yield the items in `field` of every page of a list that reports its `total`. */
     protected itemsByOffset(where: string, field: string, query: Query): AsyncGenerator<any>;
 }

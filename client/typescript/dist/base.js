@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8f796af868aca1fd
+// Made by `make typescript` from c7afd23bbceb5ef1
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, MemoryOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -55,14 +55,14 @@ export class BaseClient {
         return { ...response, region: call.region.url };
     }
     /** Yield the items in `field` of every page, all from the first page's window. */
-    async *itemsByCursor(where, field, given = {}, ranks = false) {
-        let query = { window: given.window, limit: PAGE };
+    async *itemsByCursor(where, field, given = {}, ranks = false, filters = {}) {
+        let query = { ...filters, window: given.window, limit: PAGE };
         for (;;) {
             const page = await this.transport.read(given, "GET", where, { query }, ranks);
             yield* page[field];
             if (page.next === null)
                 return;
-            query = { window: page.window, limit: PAGE, cursor: page.next };
+            query = { ...filters, window: page.window, limit: PAGE, cursor: page.next };
         }
     }
     /** Yield the items in `field` of every page of a list that reports its `total`. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7d62ae0dbe37a9ae
+// Made by `make typescript` from 6b1d24eafebf9716
 import { CorrectionMethods } from "./corrections.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
@@ -12,6 +12,7 @@ export type BanWritten = Ban & {
 export type Disqualified = Schemas["DisqualificationAnswer"] & {
     region: string;
 };
+export type ListedDisqualification = Schemas["ListedDisqualification"];
 export type Erasure = Schemas["ErasureAnswer"];
 /** Selects the ban on one board; by default the global ban. */
 type OnBoard = {
@@ -41,6 +42,10 @@ export declare class ModerationMethods extends CorrectionMethods {
     reinstate(board: string, window: string, member: string, { reason }?: {
         reason?: string;
     }): Promise<Disqualified>;
+    /** Yield all disqualifications, or those of a member, a board or one of its windows. */
+    disqualifications(given?: Reading & OnBoard & {
+        member?: string;
+    }): AsyncGenerator<ListedDisqualification>;
     /** Erase a member in every region, and permanently block its name. */
     erase(member: string): Promise<Erasure>;
     /** The progress of an erasure; null if the responding region knows of none. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7d62ae0dbe37a9ae
+// Made by `make typescript` from 6b1d24eafebf9716
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";
@@ -37,6 +37,11 @@ export class ModerationMethods extends CorrectionMethods {
     async reinstate(board, window, member, { reason } = {}) {
         const where = path("boards", board, "windows", window, "disqualifications", member);
         return this.requestWithRegion("DELETE", where, { query: { reason } });
+    }
+    /** Yield all disqualifications, or those of a member, a board or one of its windows. */
+    disqualifications(given = {}) {
+        const filters = { member: given.member, board: given.board };
+        return this.itemsByCursor("/v1/disqualifications", "disqualifications", given, false, filters);
     }
     /** Erase a member in every region, and permanently block its name. */
     async erase(member) {

@@ -86,13 +86,14 @@ export class BaseClient {
     field: string,
     given: Reading = {},
     ranks = false,
+    filters: Query = {},
   ): AsyncGenerator<any> {
-    let query: Query = { window: given.window, limit: PAGE };
+    let query: Query = { ...filters, window: given.window, limit: PAGE };
     for (;;) {
       const page = await this.transport.read(given, "GET", where, { query }, ranks);
       yield* page[field];
       if (page.next === null) return;
-      query = { window: page.window, limit: PAGE, cursor: page.next };
+      query = { ...filters, window: page.window, limit: PAGE, cursor: page.next };
     }
   }
 

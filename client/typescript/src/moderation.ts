@@ -11,6 +11,7 @@ export type Ban = Schemas["BanAnswer"];
 export type BanWritten = Ban & { region: string };
 /** The result of `disqualify` or `reinstate`. If `certified`, the window needs a revision. */
 export type Disqualified = Schemas["DisqualificationAnswer"] & { region: string };
+export type ListedDisqualification = Schemas["ListedDisqualification"];
 export type Erasure = Schemas["ErasureAnswer"];
 /** Selects the ban on one board; by default the global ban. */
 type OnBoard = { board?: string };
@@ -72,6 +73,14 @@ export class ModerationMethods extends CorrectionMethods {
   ): Promise<Disqualified> {
     const where = path("boards", board, "windows", window, "disqualifications", member);
     return this.requestWithRegion("DELETE", where, { query: { reason } });
+  }
+
+  /** Yield all disqualifications, or those of a member, a board or one of its windows. */
+  disqualifications(
+    given: Reading & OnBoard & { member?: string } = {},
+  ): AsyncGenerator<ListedDisqualification> {
+    const filters = { member: given.member, board: given.board };
+    return this.itemsByCursor("/v1/disqualifications", "disqualifications", given, false, filters);
   }
 
   /** Erase a member in every region, and permanently block its name. */

@@ -19,7 +19,15 @@ export type { Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
-export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Outliers } from "./moderation.js";
+export type {
+  Ban,
+  BanWritten,
+  Disqualified,
+  Erasure,
+  Explanation,
+  ListedDisqualification,
+  Outliers,
+} from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";

@@ -115,6 +115,9 @@ test("final standings", async () => {
   const late = await game.lateChanges("b", window);
   assert.deepEqual(late.banned_entries.map((row) => row.member), ["cy"]);
   assert.equal((await game.disqualify("b", window, "ann", { reason: "bot" })).certified, true);
+  const listed = await all(game.disqualifications({ board: "b", window: "previous:day" }));
+  assert.deepEqual(listed.map((row) => [row.member, row.window]), [["ann", window]]);
+  assert.deepEqual(await all(game.disqualifications({ member: "cy" })), []);
   assert.equal((await game.revise("b", window, { dryRun: true })).changes.leaves, 2);
   assert.equal((await game.reinstate("b", window, "ann")).hidden, false);
 });

@@ -171,6 +171,7 @@ async def use_leagues(call):
     assert (await call("import_tiers", **where, batch={"tiers": rows})).changed == 1
     assert (await call("set_tier", **where, member=FAR, choice={"tier": "low"})).changed
     assert (await call("show_tier", **where, member=FAR)).tier == "low"
+    assert [row.member for row in (await call("list_tiers", **where)).tiers] == [FAR]
 
 
 async def use_profiles(call):
@@ -193,6 +194,7 @@ async def use_moderation(call):
         assert len((await call("list_bans", **CUP, after=ban.position)).bans) == 1
         assert not (await call(f"delete_ban{suffix}", **where, member=NEAR)).banned
     assert (await call("disqualify", **CUP, window="all", member=NEAR)).hidden
+    assert len((await call("list_disqualifications", **CUP)).disqualifications) == 1
     assert not (await call("reinstate", **CUP, window="all", member=NEAR)).hidden
     assert (await call("erase_member", member="eve")).changed
     assert (await call("show_erasure", member="eve")).erased_at

@@ -133,6 +133,7 @@ FOR_ANY_BOARD = {
     "GET /v1/boards",
     "GET /v1/bans",
     "GET /v1/bans/{member}",
+    "GET /v1/disqualifications",
     "GET /v1/finals",  # with `board`
     "GET /v1/ring/keys",
     "POST /v1/rebuild",
@@ -199,6 +200,13 @@ async def test_several_reads_are_refused_one_by_one(api: Api) -> None:
 async def test_the_list_shows_the_boards_of_the_token(api: Api) -> None:
     listed = await call(api, "season", "GET", "/v1/boards")
     assert [board["board"] for board in listed.body["boards"]] == ["season-1"]
+
+
+async def test_disqualifications_are_listed_only_for_the_boards_of_the_token(api: Api) -> None:
+    await call(api, "boss", "PUT", "/v1/boards/other/windows/all/disqualifications/eve", {})
+    for who, count in (("boss", 1), ("eu", 0)):
+        listed = await call(api, who, "GET", "/v1/disqualifications?member=eve")
+        assert len(listed.body["disqualifications"]) == count
 
 
 async def test_peers_need_no_token(api: Api) -> None:

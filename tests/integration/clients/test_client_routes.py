@@ -128,6 +128,8 @@ def finals(game):
     late = game.late_changes("b", DAY)
     assert (late.late, [(row.rank, row.member) for row in late.banned_entries]) == (0, [(3, "cy")])
     assert game.disqualify("b", DAY, "ann", reason="bot").certified
+    (listed,) = game.disqualifications(board="b", window="previous:day")
+    assert (listed.member, listed.window, listed.reason) == ("ann", DAY, "bot")
     assert game.revise("b", DAY, dry_run=True).changes.leaves == 2
     assert not game.reinstate("b", DAY, "ann").hidden
 

@@ -224,3 +224,13 @@ async def test_preview_warns_of_a_band_that_never_matches(api, page):  # noqa: F
     await preview.click()
     await expect(page.get_by_role("button", name="Define medals")).to_be_visible()
     await expect(page.get_by_role("alert")).to_have_count(0)
+
+
+async def test_preview_of_a_reset_counts_the_tiers_that_it_drops(api, page):  # noqa: F811
+    league = {"name": "league", "size": 30, "tiers": [{"name": "gold"}]}
+    await api.define("tiered", rule="sum", windows=[WEEK], groups=[league])
+    await api.call("PUT", "/v1/boards/tiered/groups/league/tiers/ann", {"tier": "gold"})
+    await open_form(page, api, "tiered")
+    await page.get_by_role("switch", name="Reset").check()
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    await expect(page.get_by_text("1 member will lose the tier gold")).to_be_visible()

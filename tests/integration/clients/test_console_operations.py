@@ -277,6 +277,25 @@ async def test_a_winner_is_disqualified_and_the_window_revised(tmp_path, page): 
         await page.goto("about:blank")
 
 
+async def test_player_page_lists_disqualifications(tmp_path, page):  # noqa: F811
+    async with certifying_api(tmp_path) as api:
+        await certified(api, ann=3, eve=9)
+        for window, member in ((DAY, "eve"), ("all", "eve"), ("day", "ann")):
+            path = f"/v1/boards/b/windows/{window}/disqualifications/{member}"
+            await api.call("PUT", path, {"reason": INJECTED})
+        await page.goto(f"{api.url}/#/player/eve")
+        card = page.locator("article", has=page.get_by_role("heading", name="Disqualifications"))
+        await expect(card.get_by_role("link")).to_have_text(["all time", "day 2026-11-30"])
+        await expect(card.locator("td:last-child")).to_have_text([INJECTED] * 2)
+        await card.get_by_role("link").last.click()
+        await expect(page.get_by_text("Revise the final standings")).to_be_visible()
+
+        await page.route("**/v1/disqualifications?*", lambda route: route.fulfill(status=503))
+        await page.goto(f"{api.url}/#/player/ann")
+        await expect(card.get_by_role("alert")).to_contain_text("503")
+        await page.goto("about:blank")
+
+
 async def test_a_slow_preview_is_awaited_and_lists_members_kept_out(api, page):  # noqa: F811
     """The API needs a very large window for the first, and an expired ban for the second."""
 
@@ -291,7 +310,8 @@ async def test_a_slow_preview_is_awaited_and_lists_members_kept_out(api, page): 
     await page.get_by_text("Revise the final standings").click()
     async with page.expect_response("**/disqualifications/p9") as sent:
         await page.get_by_role("button", name="Reinstate").click()
-    assert (await (await sent.value).json())["disqualified"] is False
+    response = await sent.value  # the page does not read the body, so Chromium may discard it
+    assert (response.request.method, response.status) == ("DELETE", 200)
     await page.unroute_all(behavior="ignoreErrors")
 
 

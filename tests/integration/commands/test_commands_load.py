@@ -64,6 +64,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["ban", "eve"],
             ["bans"],
             ["disqualify", "laps", DAY, "eve"],
+            ["disqualifications"],
             ["unban", "eve"],
             ["results", "laps", "ann"],
             ["retract", "laps", "ann", "k2", "--dry-run"],
@@ -89,6 +90,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
         (tiers := tmp_path / "tiers.csv").write_text("member,tier\nann,a\n")
         of_files = [
             ["tier", "import", "xp", "l", str(tiers), url],
+            ["tier", "export", "xp", "l", f"--output={tiers}", url],
             ["backup", backup, f"--config={a.config}"],
             ["backups", "list", str(tmp_path)],
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
