@@ -7,12 +7,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options
-from cluster.commands.table_options import (
-    apostrophes_option,
-    date_order_option,
-    decimal_mark_option,
-    quotes_option,
-)
+from cluster.commands.table_options import date_order_option, decimal_mark_option, reader_options
 from cluster.commands.terminal import dry_run_option
 
 
@@ -73,8 +68,7 @@ from cluster.commands.terminal import dry_run_option
     type=click.Choice(["trim", "keep"]),
     help="How to treat spaces around IDs in CSV. Default: reject them.",
 )
-@quotes_option
-@apostrophes_option
+@reader_options
 @dry_run_option
 @api_options
 def import_board(api: Api, **options: Any) -> None:

@@ -21,8 +21,9 @@ from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
+from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
 from cluster.commands.transfer.sources import FileSource, RedisSource, Source, is_redis_url
-from cluster.commands.transfer.spool import Spool
+from cluster.commands.transfer.spool import Spool, temporary_database
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import NULLS, Field, InputError, rereadable
 from cluster.tables.table import Conventions, Table
@@ -50,6 +51,8 @@ class _FileOptions:
     time_of_day: datetime | None
     quotes: str | None
     apostrophes: str | None
+    uneven_rows: bool
+    json_key: str | None
 
 
 def run_import(
@@ -112,6 +115,8 @@ def _file_source(
         options.durations,
         options.quotes,
         options.apostrophes,
+        options.uneven_rows,
+        options.json_key,
     )
     file, name = stack.enter_context(rereadable(path))
     table = Table(file, fields, conventions, name)
@@ -120,7 +125,10 @@ def _file_source(
         zone,
         options.time_of_day.time() if options.time_of_day else None,
     )
-    return FileSource(table, validator, dates, options.total_row, no_groups=options.no_groups)
+    places = Places(stack.enter_context(closing(temporary_database())), validator.definition)
+    return FileSource(
+        table, validator, dates, places, options.total_row, no_groups=options.no_groups
+    )
 
 
 def _check_usage(
@@ -156,7 +164,7 @@ def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
         headers[name] = header
     for name, header in headers.items():
         option = f"--score-column {name}=HEADER" if columns else "--score-column"
-        fields[name] = Field((header,), option=option)
+        fields[name] = Field((header,), option=option, is_number=True)
     times: tuple[str, ...] = (
         "at",
         "reached_at",
@@ -165,6 +173,8 @@ def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
     times = (options.at_column,) if options.at_column else times
     is_required = options.results or bool(options.at_column)
     fields["at"] = Field(times, is_required, "--at-column", (*NULLS, "null"))
+    if not options.results:
+        fields[PLACE] = PLACE_FIELD
     if options.id_column:
         fields["key"] = Field((options.id_column,))
     if not options.no_data:

@@ -12,7 +12,7 @@ import click
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.export_file import output_option
 from cluster.commands.score_cells import parse_data
-from cluster.commands.table_options import apostrophes_option, quotes_option
+from cluster.commands.table_options import reader_options
 from cluster.commands.terminal import dry_run_option, plural, safe, say
 
 _AT = click.option("--at", help="Time of the change (RFC 3339); the later one wins. Default: now.")
@@ -78,8 +78,7 @@ def delete(api: Api, member: str, at: str | None) -> None:
     type=click.Choice(["trim", "keep"]),
     help="How to treat spaces around IDs and names in CSV. Default: reject them.",
 )
-@quotes_option
-@apostrophes_option
+@reader_options
 @click.option(
     "--at", help="Time of the snapshot (RFC 3339). Profiles changed since are kept. Default: now."
 )

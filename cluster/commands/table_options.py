@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import click
 
+from cluster.commands.api import Command
+
 decimal_mark_option = click.option(
     "--decimal-mark",
     type=click.Choice([".", ","]),
@@ -14,15 +16,30 @@ date_order_option = click.option(
     type=click.Choice(["dmy", "mdy", "ymd"]),
     help="Order of day, month and year in the input file. Default: inferred from the column.",
 )
-quotes_option = click.option(
+_quotes_option = click.option(
     "--quotes",
     type=click.Choice(["csv", "literal"]),
     help="Whether quotation marks enclose cells or are part of them. Default: csv, but reject"
     " doubtful rows.",
 )
-apostrophes_option = click.option(
+_apostrophes_option = click.option(
     "--apostrophes",
     type=click.Choice(["remove", "keep"]),
     help="How to treat a leading apostrophe that may mark a CSV cell as text. Default: remove it in"
     " exports, and reject doubtful cells in other files.",
 )
+_uneven_rows_option = click.option(
+    "--uneven-rows",
+    is_flag=True,
+    help="Accept CSV rows with extra empty cells or without their last cells, even if an unquoted"
+    " separator may be the cause.",
+)
+_json_key_option = click.option(
+    "--json-key",
+    help="Key of the rows in a JSON object, such as data.rows. Default: its only list of rows.",
+)
+
+
+def reader_options(command: Command) -> Command:
+    """Add the options that every importer passes to `Conventions`."""
+    return _quotes_option(_apostrophes_option(_uneven_rows_option(_json_key_option(command))))

@@ -13,7 +13,7 @@ import click
 
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.export_file import output_option
-from cluster.commands.table_options import apostrophes_option, quotes_option
+from cluster.commands.table_options import reader_options
 from cluster.commands.terminal import CommandError, dry_run_option, plural, safe, say
 
 BATCH_ROWS = 5_000
@@ -70,8 +70,7 @@ def set_tier(api: Api, board: str, league: str, member: str, name: str) -> None:
     type=click.Choice(["trim", "keep"]),
     help="How to treat spaces around IDs and tiers in CSV. Default: reject them.",
 )
-@quotes_option
-@apostrophes_option
+@reader_options
 @dry_run_option
 @api_options
 def import_tiers(
@@ -79,8 +78,8 @@ def import_tiers(
 ) -> None:
     """Import tiers from SOURCE: a CSV or JSON file, or - for stdin.
 
-    The whole source is validated before anything is written. If a member occurs twice, its last
-    row counts. Run an interrupted import again to finish it.
+    The whole source is validated before anything is written. A member must not have two different
+    tiers, and rows without a tier are skipped. Run an interrupted import again to finish it.
     """
     from cluster.commands.transfer.retries import with_retries
 
@@ -90,7 +89,8 @@ def import_tiers(
     ]
     if not names:
         raise CommandError(f"board {board!r} has no grouping {league!r} with tiers")
-    tiers, counts = _read(source, names, options), Counter(changed=0, unchanged=0, erased=0)
+    tiers, skipped = _read(source, names, options)
+    counts = Counter(changed=0, unchanged=0, erased=0)
     rows = ({"member": member, "tier": name} for member, name in tiers.items())
     while not dry_run and (batch := list(islice(rows, BATCH_ROWS))):
         answer = with_retries(partial(api.send, "POST", _path(board, league), {"tiers": batch}))
@@ -98,9 +98,11 @@ def import_tiers(
         counts.update(changed=answer["changed"], unchanged=answer["unchanged"], erased=erased)
     total = plural(len(tiers), "tier")
     text = f"imported {total}: " + ", ".join(f"{n:,} {name}" for name, n in counts.items() if n)
-    if dry_run:
-        text = f"read {total}, all valid\nNothing was changed."
-    api.show({"dry_run": dry_run, "rows": len(tiers), **counts}, lambda: text)
+    lines = [f"read {total}, all valid" if dry_run else text]
+    lines += [f"  {skipped:,} skipped: no tier"] * bool(skipped)
+    lines += ["Nothing was changed."] * dry_run
+    summary = {"dry_run": dry_run, "rows": len(tiers), "skipped": skipped, **counts}
+    api.show(summary, lambda: "\n".join(lines))
 
 
 @tier.command("export", epilog="Example: tallyring tier export xp league --output tiers.csv")
@@ -132,35 +134,37 @@ def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
     api.show({"rows": count, "pending": pending}, lambda: text)
 
 
-def _read(source: str, names: list[str], options: dict[str, Any]) -> dict[str, str]:
-    """The last tier of each member. Raises CommandError if any row is invalid."""
+def _read(source: str, names: list[str], options: dict[str, Any]) -> tuple[dict[str, str], int]:
+    """Each member's tier, and how many rows have none. Raises CommandError if any is invalid."""
     from agent.entry import check_in_path, name_bytes
     from agent.errors import Refused
-    from cluster.tables.records import Field, InputError, rereadable
+    from cluster.tables.records import NULLS, Field, InputError, rereadable
     from cluster.tables.table import Conventions, Table
 
     fields = {
         name: Field((options.pop(f"{name}_column"),), option=f"--{name}-column")
         for name in ("member", "tier")
     }
-    tiers, errors, known = dict[str, str](), list[InputError](), {name: name for name in names}
+    tiers, errors, skipped = dict[str, str](), list[InputError](), 0
+    no_tier = {"", "null", *NULLS} - {*names}
     try:
         with rereadable(Path(source)) as (path, shown):
             table = Table(path, fields, Conventions(**options), shown)
             for record in table.records:
                 try:
-                    member, name = table.text(record, "member"), table.text(record, "tier")
+                    member = table.text(record, "member")
                     check_in_path(name_bytes(member), "member")
+                    if str(record.values.get("tier", "")).strip() in no_tier:
+                        skipped += 1
+                        continue
+                    name = table.choice(record, "tier", names)
+                    if (earlier := tiers.setdefault(member, name)) != name:
+                        cause = f"an earlier row gives {member!r:.60} the tier {earlier!r}"
+                        errors.append(table.error(record, "tier", f"{cause}; keep only one"))
                 except InputError as error:
                     errors.append(error)
                 except Refused as error:
                     errors.append(table.error(record, "member", error.text))
-                else:
-                    if name in known:
-                        tiers[member] = known[name]
-                    else:
-                        cause = f"{name[:40]!r} is not one of {', '.join(names)}"
-                        errors.append(table.error(record, "tier", cause))
     except InputError as error:
         raise CommandError(safe(str(error))) from None
     if errors:
@@ -168,11 +172,14 @@ def _read(source: str, names: list[str], options: dict[str, Any]) -> dict[str, s
         raise CommandError(
             "\n  ".join([heading, *(safe(str(e)) for e in errors[:ERRORS_SHOWN_MAX])])
         )
+    if skipped and not tiers:
+        hint = "select the tiers with --tier-column"
+        raise CommandError("no row has a tier; nothing was imported", hint)
     if not tiers:
         raise CommandError("the source contains no rows; nothing was imported")
     for warning in table.warnings.values():
         say(f"warning: {safe(warning)}", err=True)
-    return tiers
+    return tiers, skipped
 
 
 def _path(board: str, league: str) -> str:

@@ -10,17 +10,17 @@ import re
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import partial
+from contextlib import closing, contextmanager, suppress
+from functools import cached_property, partial
 from io import TextIOWrapper
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from agent.text_files import encoding_of
-from cluster.tables.json_array import ArrayReader
+from cluster.tables.json_reader import JsonReader
 from cluster.tables.quotes import joins_rows, needlessly_quoted
 
 HEADER_LINES_MAX = 50
@@ -28,6 +28,7 @@ ROW_CHARS_MAX = 2**20
 COLUMNS_MAX = 2**14  # as in Excel
 NULLS = ("NULL", "\\N")  # as databases write them
 _HEADER_CHARS_MAX = 100
+_KEYS_SHOWN_MAX = 10
 _DELIMITERS = ",;\t|"
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _JSON_ARRAY = re.compile(r"\[\s*([{\]]|$)")
@@ -36,6 +37,7 @@ _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
+_Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells
 
 
 class InputError(Exception):
@@ -46,7 +48,8 @@ class Field(NamedTuple):
     """A column to read: its accepted headers by preference, and the option that renames it.
 
     In a CSV file, the spellings in `nulls` are empty cells. In JSON, `""` is a value if
-    the field `keeps_empty`.
+    the field `keeps_empty`. A field that `is_hint` only informs warnings: its column never causes
+    an error, and remains `unread`.
     """
 
     headers: tuple[str, ...]
@@ -54,6 +57,21 @@ class Field(NamedTuple):
     option: str = ""
     nulls: tuple[str, ...] = ()
     keeps_empty: bool = False
+    is_number: bool = False
+    is_hint: bool = False
+
+
+class Layout(NamedTuple):
+    """Decides between two plausible readings of a file's rows, which are otherwise rejected.
+
+    quotes: `csv` or `literal`.
+    uneven_rows: extra empty cells and missing last cells are not caused by an unquoted delimiter.
+    json_key: the dotted key of the rows in a JSON object.
+    """
+
+    quotes: str | None = None
+    uneven_rows: bool = False
+    json_key: str | None = None
 
 
 class Record(NamedTuple):
@@ -86,29 +104,26 @@ def rereadable(path: Path) -> Iterator[tuple[Path, str]]:
 
 
 class Records:
-    """The rows of a CSV, JSON Lines or JSON array file. Other columns than `fields` are ignored.
-
-    `quotes` is `csv`, `literal`, or None to reject a row for which both are plausible.
+    """The rows of a CSV or JSON file. Other columns than `fields` are ignored.
 
     Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file),
     `selected` (the fields that it has), `unread` (the first line of every other column),
-    `is_export` (the header is that of Tallyring's exports) and `bytes_read`.
+    `is_export` (the header is that of Tallyring's exports), `warnings` and `bytes_read`.
     """
 
-    def __init__(
-        self, path: Path, fields: Mapping[str, Field], name: str = "", quotes: str | None = None
-    ) -> None:
+    def __init__(self, path: Path, fields: Mapping[str, Field], layout: Layout, name: str) -> None:
         self.path = path
         self.name = name or str(path)
         self.fields = fields
         self.delimiter: str | None = None
         self.headers = {name: field.headers[0] for name, field in fields.items()}
-        self.quotes = quotes
         self.selected: set[str] = set()
         self.unread: dict[str, int] = {}
         self.is_export = False
+        self.warnings: dict[str, str] = {}
         self.bytes_read = 0
-        self._quote = None if quotes == "literal" else '"'
+        self._layout = layout
+        self._quote = None if layout.quotes == "literal" else '"'
         self._has_bom = False
 
     def __iter__(self) -> Iterator[Record]:
@@ -116,10 +131,9 @@ class Records:
         try:
             head = _head(pieces)
             start = "".join(head).lstrip()
-            if _JSON_ARRAY.match(start):
-                yield from self._json_records(self._json_array(chain(head, pieces)))
-            elif start.startswith("{") or _JSON_SUFFIXES & set(map(str.lower, self.path.suffixes)):
-                yield from self._json_records(self._json_lines(chain(head, pieces)))
+            has_json_suffix = _JSON_SUFFIXES & set(map(str.lower, self.path.suffixes))
+            if _JSON_ARRAY.match(start) or start.startswith("{") or has_json_suffix:
+                yield from self._json_records(self._json_rows(start[:1], chain(head, pieces)))
             elif start or any(map(str.strip, pieces)):
                 yield from self._csv_records(head, pieces)
         except (OSError, EOFError, zlib.error, UnicodeError) as error:
@@ -127,6 +141,10 @@ class Records:
             raise InputError(f"cannot read {self.name}: {reason}") from error
         finally:
             pieces.close()
+
+    def reopened(self) -> Records:
+        """An independent reader of the same file."""
+        return Records(self.path, self.fields, self._layout, self.name)
 
     def shares_column(self, field: str) -> bool:
         """Whether another field was selected from the same column."""
@@ -160,36 +178,63 @@ class Records:
                     number += not is_split
                     yield piece
 
-    def _json_lines(self, lines: Iterable[str]) -> Iterator[tuple[int, Any]]:
-        for number, line in enumerate(lines, 1):
-            if len(line) == ROW_CHARS_MAX:
-                raise self._error(number, f"line exceeds {ROW_CHARS_MAX:,} characters")
-            try:
-                if line.strip():
-                    yield number, _DECODER.decode(line)
-            except (ValueError, RecursionError) as error:
-                cause = f"not JSON Lines (one object per line) or an array of objects: {error}"
-                raise self._error(number, cause) from None
+    def _json_rows(self, first: str, pieces: Iterator[str]) -> Iterator[tuple[int, Any]]:
+        """Yield the rows of an array, of an array within an object, or of consecutive objects."""
+        key = self.reopened()._key_of_rows() if first == "{" else None
+        with self._json_reader(pieces) as reader:
+            rows = reader.elements() if first == "[" else reader.values()
+            if key is not None:
+                rows = (row for its, array in reader.arrays() if its == key for row in array)
+            for row in rows:
+                yield reader.line, row
+            if not reader.is_at_end():
+                raise self._error(reader.line, "invalid JSON: unexpected text after the rows")
 
-    def _json_array(self, pieces: Iterator[str]) -> Iterator[tuple[int, Any]]:
-        reader = ArrayReader(pieces, _DECODER, ROW_CHARS_MAX)
+    @contextmanager
+    def _json_reader(self, pieces: Iterator[str]) -> Iterator[JsonReader]:
+        reader = JsonReader(pieces, _DECODER, ROW_CHARS_MAX)
         try:
-            for document in reader:
-                yield reader.line, document
+            yield reader
+        except UnicodeError:
+            raise
         except (ValueError, RecursionError) as error:
-            raise self._error(reader.line, f"invalid JSON array: {error}") from None
+            raise self._error(reader.line, f"invalid JSON: {error}") from None
+
+    def _key_of_rows(self) -> str | None:
+        """The key of the rows within the file's first object; None if that object is a row."""
+        chosen = self._layout.json_key
+        with closing(self._pieces()) as pieces, suppress(ValueError, RecursionError):
+            first, *more = islice(JsonReader(pieces, _DECODER, ROW_CHARS_MAX).values(), 2)
+            if chosen is None and (more or self._has_required(first)):
+                return None
+        lists: dict[bool, list[str]] = {True: [], False: []}  # by whether they fit the fields
+        with closing(self._pieces()) as pieces, self._json_reader(pieces) as reader:
+            for key, elements in reader.arrays():
+                if key == chosen:
+                    return key
+                if isinstance(row := next(elements, None), dict):
+                    keys = lists[self._has_required(row)]
+                    keys += [key] * (len(keys) < _KEYS_SHOWN_MAX)
+            if chosen is None and not reader.is_at_end():
+                return None
+        keys = lists[True] or lists[False]
+        if chosen is None and len(keys) < 2:
+            return next(iter(keys), None)
+        cause = "has several lists of objects" if chosen is None else f"has no list {chosen!r}"
+        choices = ", ".join(f"{key!r:.60}" for key in keys) or "none found"
+        raise InputError(f"{self.name}: {cause}; select one with --json-key ({choices})")
+
+    def _has_required(self, row: dict[str, Any]) -> bool:
+        names = [*_flattened(row)]
+        return all(_matches(field, names) for field in self.fields.values() if field.required)
 
     def _json_records(self, documents: Iterable[tuple[int, Any]]) -> Iterator[Record]:
         names: list[str] = []
         indexes: dict[str, int] = {}
-        for number, document in documents:
-            if not isinstance(document, dict):
+        for number, row in documents:
+            if not isinstance(row, dict):
                 raise self._error(number, "not a JSON object; expected one object per row")
-            if isinstance(document.get("groups", ""), dict | None):  # the API's form of groups
-                groups = document.pop("groups") or {}
-                document |= {f"groups.{name}": each for name, each in groups.items()}
-            if isinstance(document.get("score"), dict):  # the API's form of columns
-                document.update(document.pop("score"))
+            document = _flattened(row)
             if names != list(document):
                 names = list(document)
                 indexes = self._select(names, number)
@@ -203,43 +248,82 @@ class Records:
         if names and unseen:
             raise InputError(f"{self.name}: no row has a field {self.headers[min(unseen)]!r}")
 
-    def _csv_records(self, head: list[str], rest: Iterable[str]) -> Iterator[Record]:
+    def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
+        """Return the header, and the rows that are neither empty nor repeat it."""
         skipped, self.delimiter = self._find_header(head)
         rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
-        line, _, header = next(rows)
+        header = next(rows)
+        return header, (row for row in rows if "".join(row[2]).strip() and row[2] != header[2])
+
+    def _csv_records(self, head: list[str], rest: Iterable[str]) -> Iterator[Record]:
+        (line, (header_text, *_), header), rows = self._csv_table(head, rest)
+        assert self.delimiter is not None
         indexes = self._select(header, line)
         self.is_export |= self._has_bom and head[0] == _PROFILE_EXPORT_HEADER
         named = max(index for index, name in enumerate(header) if name.strip()) + 1
-        nullable = {i: self.fields[n].nulls for n, i in indexes.items() if self.fields[n].nulls}
-        # An unquoted delimiter shifts cells right, so extra cells are padding only if the row
-        # ends with the last column that cannot be empty.
-        filled = {i for n, i in indexes.items() if self.fields[n].required} - nullable.keys()
-        filled_end = max(filled, default=-1) + 1
-        checks_quotes = self.quotes is None and not (self.is_export and self.delimiter == ",")
-        is_plain_tsv = self.delimiter == "\t" and '"' not in head[skipped]
+        fields = {name: self.fields[name] for name in indexes}
+        nullable = {indexes[name]: field.nulls for name, field in fields.items() if field.nulls}
+        required = {indexes[name] for name, field in fields.items() if field.required}
+        required_end = max(required, default=-1) + 1
+        filled_end = max(required - nullable.keys(), default=-1) + 1
+        number_at = min(
+            (indexes[n] for n, field in fields.items() if field.is_number), default=None
+        )
+        is_export = self.is_export and self.delimiter == ","
+        checks_quotes = self._layout.quotes is None and not is_export
+        is_plain_tsv = self.delimiter == "\t" and '"' not in header_text
         for line, texts, cells in rows:
-            if not "".join(cells).strip() or cells == header:
-                continue
-            end = filled_end if len(cells) > len(header) else named
-            if not named <= len(cells) <= COLUMNS_MAX or "".join(cells[end:]).strip():
+            if not required_end <= len(cells) <= COLUMNS_MAX or "".join(cells[named:]).strip():
                 raise self._error(line, self._mismatch(named, len(cells)))
+            present = indexes
+            if len(cells) < named:
+                self._check_short_row((line, texts, cells), named)
+                present = {name: index for name, index in indexes.items() if index < len(cells)}
+            elif len(cells) > len(header) and "".join(cells[filled_end:]).strip():
+                self._check_padded_row((line, texts, cells), named)
             if checks_quotes and '"' in texts[0]:
-                if joins_rows(texts, self.delimiter, named):
+                if joins_rows(texts, cells, self.delimiter, min(named, len(cells)), number_at):
                     cause = f"quotes join {len(texts):,} lines that look like separate rows"
                     raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
-                values = (cells[index] for index in indexes.values())
+                values = (cells[i] for name, i in present.items() if not fields[name].is_hint)
                 if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
                     cause = f"the quotes around {value!r:.60} may be part of the value"
                     raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
             for index, nulls in nullable.items():
-                if cells[index].strip() in nulls:
+                if index < len(cells) and cells[index].strip() in nulls:
                     cells[index] = ""
-            yield _record(line, cells, indexes)
+            yield _record(line, cells, present)
 
-    def _csv_rows(
-        self, lines: Iterable[str], line: int, header: str
-    ) -> Iterator[tuple[int, list[str], list[str]]]:
-        """Yield each row's first line number, lines and cells."""
+    def _check_short_row(self, row: _Row, named: int) -> None:
+        """Accept a row without its last cells, unless it may be a sentence such as a footer."""
+        line, texts, cells = row
+        if self._layout.uneven_rows:
+            return
+        if _splits_text(cells):
+            cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
+            raise self._error(line, f"{cause}, or pass --uneven-rows")
+        if not texts[-1].endswith(("\n", "\r")):
+            cause = f"the last row has {len(cells)} of {named} columns; the file may be truncated"
+            self.warnings["truncated"] = str(self._error(line, cause))
+
+    def _check_padded_row(self, row: _Row, named: int) -> None:
+        """Reject extra empty cells that an unquoted delimiter may have shifted out of the row."""
+        line, _, cells = row
+        if not self._layout.uneven_rows and (_splits_text(cells) or not self._is_padded_alike):
+            cause = f"expected {named} columns, found {len(cells)}"
+            remedy = f"quote values that contain {self.delimiter!r}"
+            raise self._error(line, f"{cause}; {remedy}, or pass --uneven-rows if none does")
+
+    @cached_property
+    def _is_padded_alike(self) -> bool:
+        """Whether the file has several rows, all with the same number of cells."""
+        other = self.reopened()
+        with closing(other._pieces()) as pieces:
+            widths = (len(cells) for _, _, cells in other._csv_table(_head(pieces), pieces)[1])
+            first = next(widths)
+            return next(widths, None) == first and all(width == first for width in widths)
+
+    def _csv_rows(self, lines: Iterable[str], line: int, header: str) -> Iterator[_Row]:
         texts: list[str] = []
         row_chars = 0
 
@@ -265,7 +349,8 @@ class Records:
                 yield line, texts, cells
                 line, texts, row_chars = line + len(texts), [], 0
         except csv.Error as error:
-            remedy = "" if self.quotes else ", or pass --quotes literal if they are part of values"
+            literal = ", or pass --quotes literal if they are part of values"
+            remedy = "" if self._layout.quotes else literal
             raise self._error(line, f"invalid CSV ({error}); check the quotes{remedy}") from None
 
     def _mismatch(self, expected: int, actual: int) -> str:
@@ -303,12 +388,13 @@ class Records:
         indexes = {}
         for name, field in self.fields.items():
             matches = _matches(field, header)
-            if len(matches) > 1:
+            if len(matches) > 1 and not field.is_hint:
                 raise self._error(line, f"duplicate column {header[matches[0]]!r}")
             if matches:
                 indexes[name], self.headers[name] = matches[0], header[matches[0]].strip()
+        read = {index for name, index in indexes.items() if not self.fields[name].is_hint}
         for index, cell in enumerate(header):
-            if index not in indexes.values() and len(self.unread) < COLUMNS_MAX:
+            if index not in read and len(self.unread) < COLUMNS_MAX:
                 self.unread.setdefault(cell.strip()[:_HEADER_CHARS_MAX], line)
         self.selected.update(indexes)
         self.is_export = any(names.issubset(header) for names in _EXPORT_HEADERS)
@@ -324,6 +410,22 @@ def _head(lines: Iterator[str]) -> list[str]:
         if len(head) == HEADER_LINES_MAX or size >= ROW_CHARS_MAX:
             break
     return head
+
+
+def _splits_text(cells: Sequence[str]) -> bool:
+    """Whether a delimiter is followed by a space, as in `Lee, Ann`, unlike those of the header."""
+    return any(cell.startswith(" ") and cell.strip() for cell in cells[1:])
+
+
+def _flattened(row: dict[str, Any]) -> dict[str, Any]:
+    """Turn the API's nested `groups` and score columns into fields of the row."""
+    row = dict(row)
+    if isinstance(row.get("groups", ""), dict | None):
+        groups = row.pop("groups") or {}
+        row |= {f"groups.{name}": each for name, each in groups.items()}
+    if isinstance(row.get("score"), dict):
+        row.update(row.pop("score"))
+    return row
 
 
 def _record(line: int, cells: Sequence[Any], indexes: Mapping[str, int]) -> Record:

@@ -7,7 +7,7 @@ of the column do. If they don't, the value is rejected.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, tzinfo
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster.tables.numbers import number_readings
-from cluster.tables.records import Field, InputError, Record, Records
+from cluster.tables.records import Field, InputError, Layout, Record, Records
 from cluster.tables.text import is_enclosed, unescape
 from cluster.tables.times import time_readings, unix_ms
 
@@ -32,6 +32,8 @@ class Conventions:
     durations: bool = False
     quotes: str | None = None
     apostrophes: str | None = None
+    uneven_rows: bool = False
+    json_key: str | None = None
 
 
 class Table:
@@ -43,8 +45,9 @@ class Table:
     def __init__(
         self, path: Path, fields: Mapping[str, Field], conventions: Conventions, name: str = ""
     ) -> None:
-        self.records = Records(path, fields, name, conventions.quotes)
-        self.warnings: dict[str, str] = {}
+        layout = Layout(conventions.quotes, conventions.uneven_rows, conventions.json_key)
+        self.records = Records(path, fields, layout, name)
+        self.warnings = self.records.warnings
         self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}
@@ -72,6 +75,15 @@ class Table:
             warning = self._invalid(record, field, f"{cause}; --apostrophes keep prevents that")
             self.warnings.setdefault(field, str(warning))
         return text
+
+    def choice(self, record: Record, field: str, names: Sequence[str]) -> str:
+        """Read one of `names`. Case matters only between names that differ in nothing else."""
+        if (text := self.text(record, field)) in names:
+            return names[names.index(text)]  # one object for all rows
+        matches = [name for name in names if name.casefold() == text.casefold()]
+        if len(matches) != 1:
+            raise self._invalid(record, field, f"is not one of {', '.join(names)}")
+        return matches[0]
 
     def number(self, record: Record, field: str, decimals: int = 0) -> int | float:
         """Read a number from a column that is expected to have up to `decimals` places."""
@@ -145,8 +157,7 @@ class Table:
         """Return the `candidates` that fit every value of a column, which is scanned once."""
         if field not in self._evidence:
             evidence = self._evidence[field] = set()
-            records = self.records
-            for record in Records(records.path, records.fields, records.name, records.quotes):
+            for record in self.records.reopened():
                 with suppress(ValueError):
                     if isinstance(value := record.values.get(field), str):
                         evidence.add(frozenset(read(value)))

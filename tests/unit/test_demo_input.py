@@ -52,7 +52,7 @@ def test_own_json_lines_with_boards(tmp_path: Path) -> None:
         ('{"region": "e u", "board": "b", "member": "m", "add": 1}', "region: 'e u'"),
         ('{"region": "eu", "board": "b", "member": "m", "add": 1, "at": "soon"}', "RFC 3339"),
         ("[1]", "not a JSON object"),
-        ("{", "not JSON"),
+        ("{", "invalid JSON"),
         ("", "no rows"),
     ],
 )

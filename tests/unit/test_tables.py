@@ -21,7 +21,7 @@ from cluster.tables.records import ROW_CHARS_MAX, Field, InputError
 from cluster.tables.table import Conventions, Table
 from cluster.tables.text import csv_line, escape, json_cell, unescape
 
-FIELDS = {"member": Field(("player_id",)), "score": Field(("score",))}
+FIELDS = {"member": Field(("player_id",)), "score": Field(("score",), is_number=True)}
 MIDNIGHT_MS = 1_795_996_800_000  # 2026-11-30
 HOUR_MS = 3_600_000
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -103,6 +103,55 @@ def test_unquoted_delimiter_is_rejected_before_an_empty_cell(tmp_path, header):
 def test_unquoted_delimiter_is_rejected_before_several_empty_cells(tmp_path):
     with pytest.raises(InputError, match="in:2: expected"):
         read(tmp_path, b"score,player_id,country,city\n1,Lee, Ann,,\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "score,player_id,country\n1,Lee, Ann,\n2,Doe, Jo,\n",
+        "score,player_id,country\n1,Lee,Ann,\n",
+        "score,player_id,country\n1,Lee,Ann,\n2,Doe,Jo,\n3,Cy,DE\n",
+        "player_id,score,note\nExported on 30 November, 2026\n",
+    ],
+)
+def test_uneven_row_that_may_split_a_text_needs_an_option(tmp_path, text):
+    with pytest.raises(InputError, match=r"in:2: .*--uneven-rows"):
+        read(tmp_path, text.encode())
+    assert read(tmp_path, text.encode(), uneven_rows=True)
+
+
+@pytest.mark.parametrize("row", ["ann", "ann,1,x,y"])
+def test_uneven_rows_option_drops_no_value(tmp_path, row):
+    with pytest.raises(InputError, match="in:2: expected"):
+        read(tmp_path, f"player_id,score,note\n{row}\n".encode(), uneven_rows=True)
+
+
+@pytest.mark.parametrize(("end", "warnings"), [("\n", []), ("", ["truncated"])])
+def test_short_row_lacks_its_optional_fields(tmp_path, end, warnings):
+    (tmp_path / "in").write_text(f"player_id,score,data\nann,5,\nbob,3{end}")
+    fields = FIELDS | {"data": Field(("data",), required=False, nulls=("NULL",))}
+    table = Table(tmp_path / "in", fields, Conventions())
+    assert ["data" in row.fields for row in table.records] == [True, False]
+    assert [*table.warnings] == warnings
+
+
+@pytest.mark.parametrize("note", ["Hi!\ncats,dogs,chess", "Hi!\r\nBorn in May, 1990, in Rome"])
+def test_quoted_lines_that_cannot_be_rows_need_no_option(tmp_path, note):
+    assert read(tmp_path, f'player_id,score,note\nann,5,"{note}"\n'.encode()) == [("ann", 5)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'player_id,score,note\n"Ace,900\nBo,700\nCy",10\n',
+        'player_id, score\n"Ace, 900\nCy", 10\n',
+        'player_id, score, note\nu1, 900, "Ace\nu3, 10, Cy"\n',
+        'player_id,name,score\nu1,"Ace,900\nu3,Lee, Cy",10\n',
+    ],
+)
+def test_stray_quotes_in_short_or_spaced_rows_are_detected(tmp_path, text):
+    with pytest.raises(InputError, match=r"in:2: .*--quotes literal"):
+        read(tmp_path, text.encode())
 
 
 @pytest.mark.parametrize("member", ["'-'", "'@_@'", "'t", "'"])
@@ -239,7 +288,29 @@ def test_cells_exported_by_0_2_0_keep_their_meaning(cell, member):
 
 def test_json_array_may_be_one_long_line(tmp_path):
     rows = [{"player_id": str(n), "score": n, "note": "x" * 9_999} for n in range(400)]
-    assert read(tmp_path, json.dumps(rows).encode()) == [(str(n), n) for n in range(400)]
+    for document in rows, {"page": {"rows": rows}, "total": 400}:
+        assert read(tmp_path, json.dumps(document).encode()) == [(str(n), n) for n in range(400)]
+
+
+def test_single_json_row_with_a_list_is_a_row(tmp_path):
+    row = {"player_id": "ann", "score": 5, "rivals": [{"player_id": "bob", "score": 3}]}
+    content = json.dumps(row).encode()
+    assert read(tmp_path, content) == [("ann", 5)]
+    assert read(tmp_path, content, json_key="rivals") == [("bob", 3)]
+    with pytest.raises(InputError, match=r"--json-key .*rivals"):
+        read(tmp_path, content, json_key="rival")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *('{"rows": [ROW,\n' + end for end in ("", "]}", "ROW]", "ROW],}", "1]}", 'ROW], "n"}')),
+        *("ROW\n" + end for end in ('{"player_id": "b"\nROW', "x", "[ROW]")),
+    ],
+)
+def test_invalid_json_objects_name_their_line(tmp_path, text):
+    with pytest.raises(InputError, match="in:2: "):
+        read(tmp_path, text.replace("ROW", '{"player_id": "a", "score": 1}').encode())
 
 
 @pytest.mark.parametrize("end", ["", ",", ",]", "]]", " {}]", ",1]", ',{"score":1,"score":2}]'])

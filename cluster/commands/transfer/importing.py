@@ -218,7 +218,10 @@ class Import:
         cause = "a group that an entry named changes only with --replace"
         if self.window is None:
             cause = "a result changes no group that it or a later entry has already named"
-        return f"the member stays in another group: a tier is fixed for the window, and {cause}"
+        tier = "a tier is fixed for the window"
+        if any(grouping.tiers for grouping in self.definition.groups or ()):
+            tier = "a league's tiers are set with 'tallyring tier import'"
+        return f"the member stays in another group: {tier}, and {cause}"
 
     def _place(self, row: Row) -> str:
         suffix = row.line or f" member {row.member!r:.60}"

@@ -28,6 +28,7 @@ from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
 ERRORS_SHOWN_MAX = 10
+_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key")
 _NO_NAME = ("", "null", *NULLS)
 
 
@@ -43,6 +44,8 @@ class SourceOptions(NamedTuple):
     spaces: str | None
     quotes: str | None
     apostrophes: str | None
+    uneven_rows: bool
+    json_key: str | None
 
 
 @dataclass(slots=True)
@@ -92,7 +95,7 @@ def run_import(
 
 def _check_usage(source: str, options: SourceOptions) -> None:
     is_redis = is_redis_url(source, options.redis_key)
-    for name in ("member_column", "data_column", "spaces", "quotes", "apostrophes"):
+    for name in ("member_column", "data_column", *_CONVENTIONS):
         if is_redis and getattr(options, name):
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
     if is_redis and options.name_column and not options.redis_json:
@@ -147,9 +150,7 @@ def _file_rows(source: str, options: SourceOptions, warnings: list[str]) -> _Row
     if not options.no_data:
         header, is_named = options.data_column or "data", bool(options.data_column)
         fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=True)
-    conventions = Conventions(
-        spaces=options.spaces, quotes=options.quotes, apostrophes=options.apostrophes
-    )
+    conventions = Conventions(**{name: getattr(options, name) for name in _CONVENTIONS})
     with rereadable(Path(source)) as (path, name):
         table = Table(path, fields, conventions, name)
         for record in table.records:

@@ -16,6 +16,7 @@ from agent.entry import key_bytes
 from agent.errors import Refused
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.dates import DatePlacer
+from cluster.commands.transfer.places import Places
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.totals import ColumnSums, is_total_label
 from cluster.commands.transfer.unread_groups import unread_groups
@@ -54,6 +55,7 @@ class FileSource:
         table: Table,
         validator: Validator,
         dates: DatePlacer,
+        places: Places,
         total_row: str | None,
         *,
         no_groups: bool,
@@ -64,6 +66,12 @@ class FileSource:
         self._validator = validator
         self._total_row = total_row
         self._dates = dates
+        self._places = places
+        self._tiers = {
+            f"groups.{grouping.name}": [tier.name for tier in grouping.tiers]
+            for grouping in validator.definition.groups or ()
+            if grouping.tiers
+        }
         self._no_groups = no_groups
         self._keeps_data = validator.definition.rule in ("best", "latest") or validator.results
         self._sums = ColumnSums(len(validator.decimals))
@@ -79,13 +87,15 @@ class FileSource:
             assert record is not None
             try:
                 if following is not None or not self._skips_total(record):
-                    yield self._row(record)
+                    row = self._row(record)
+                    self._places.add(record, row)
+                    yield row
             except InputError as error:
                 yield error
             except Refused as error:
                 field, _, cause = _describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
-        self.warnings += self._table.warnings.values()
+        self.warnings += [*self._table.warnings.values(), *self._places.warnings()]
         if not self._no_groups:
             self.warnings += unread_groups(self._table.records, self._validator.definition)
         if self._data_ignored:
@@ -133,11 +143,16 @@ class FileSource:
     def _groups(self, record: Record) -> str | None:
         """Read the fields `groups.NAME` as JSON. An empty cell keeps the member's group."""
         groups = {
-            name.removeprefix("groups."): value_bytes(self._table.text(record, name), name).decode()
+            name.removeprefix("groups."): self._group(record, name)
             for name in record.values
             if name.startswith("groups.")
         }
         return json.dumps(groups, sort_keys=True) if groups else None
+
+    def _group(self, record: Record, field: str) -> str:
+        if field in self._tiers:
+            return self._table.choice(record, field, self._tiers[field])
+        return value_bytes(self._table.text(record, field), field).decode()
 
     def _times(self, record: Record) -> tuple[int, int, int]:
         """Return `at_ms`, `calendar_ms` and `read_ms`; see `Row`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from agent.boards.definition import Definition
@@ -22,9 +23,16 @@ def unread_groups(records: Records, definition: Definition) -> Iterator[str]:
                 remedy = "correct it, or pass --no-groups"
                 raise InputError(f"{records.name}:{line}: {header}: {cause}; {remedy}")
             yield f"the column {header!r} is left out: {cause}"
-    for name in names:
+    for grouping in definition.groups or ():
+        name = grouping.name
         column = records.unread_column(name)
+        if column is None and grouping.size is not None:
+            column = records.unread_column("tier")
         if column and f"groups.{name}" not in records.selected:
-            yield f"the column {column!r} is left out; --group-column {name} imports it as groups"
+            remedy = f"--group-column {shlex.quote(f'{name}={column}')} imports it as groups"
+            if grouping.tiers:
+                command = f"tier import BOARD {name} FILE --tier-column {shlex.quote(column)}"
+                remedy = f"to set these tiers, run: tallyring {command}"
+            yield f"the column {column!r} is left out; {remedy}"
     if names and (column := records.unread_column("groups")):
         yield f"the column {column!r} is left out; groups need one column each, named groups.NAME"

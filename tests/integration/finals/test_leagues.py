@@ -64,7 +64,7 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
     exec(division, {"game": game})  # noqa: S102 -- the guide's example
     assert "ann 30 bronze" in capsys.readouterr().out
     assert "imported 2 tiers: 2 changed" in run_script(cli, tiers)
-    assert "'Gold' is not one of" in cli("tier import xp league -", "member,tier\nx,Gold\n", 1)
+    assert "'gilt' is not one of" in cli("tier import xp league -", "member,tier\nx,gilt\n", 1)
     with pytest.raises(Malformed):
         game.import_tiers("xp", "league", {"x": "gold", "y": "Gold"})
     assert game.tier("xp", "league", "x").source == "default"
