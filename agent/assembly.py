@@ -172,7 +172,9 @@ def assemble(
             finals.unreachable,
         ),
         redis_scrubber=redis_scrubber,
-        backups=BackupSchedule(config, ring_clock.now_ms, peers.joined, len(shards.local)),
+        backups=BackupSchedule(
+            config, queue, readers, ring_clock.now_ms, peers.joined, len(shards.local)
+        ),
         profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,

@@ -21,8 +21,9 @@ import msgspec
 
 from agent.data_dir import LEGACY_DATA_DIR, default_data_dir
 from agent.durations import parse_duration
-from agent.errors import ConfigError, Malformed
-from agent.limits import AGENT_NAME_BYTES_MAX
+from agent.entry import time_ms
+from agent.errors import ConfigError, Malformed, Refused
+from agent.limits import AGENT_NAME_BYTES_MAX, TIME_MS_MAX
 from agent.text_files import TextFileError, parse_toml, read_text
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -172,6 +173,7 @@ class BackupSection:
     to: str = ""
     every: str = "15m"
     keep: str = "14d"
+    restore: str = ""
 
     @property
     def every_ms(self) -> int:
@@ -460,6 +462,16 @@ def _check_backup(backup: BackupSection) -> None:
         raise ConfigError(
             "backup.keep", f"must be at least backup.every ({backup.every}), got {backup.keep}"
         )
+    if backup.restore and not backup.to:
+        raise ConfigError("backup.to", "required when backup.restore is set")
+    if backup.restore not in ("", "latest"):
+        try:
+            time_ms(backup.restore, TIME_MS_MAX)
+        except Refused:
+            raise ConfigError(
+                "backup.restore",
+                f"expected 'latest' or a time such as 2026-11-30T14:05:00Z, got {backup.restore!r}",
+            ) from None
 
 
 def backup_location(field_name: str, text: str, folder: Path) -> str:

@@ -36,8 +36,9 @@ from agent.ring_clock import RingClock
 from agent.service.admin.readiness import wait_for_leaving_shards
 from agent.service.services import Services
 from agent.startup.begin import begin
-from agent.startup.bootstrap import bootstrap
+from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
+from agent.startup.restored import complete_restore, restore_empty
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -196,6 +197,9 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     fresh = partial(_fresh_identity, config, clock)
     server, runner = await start_server(stack, config, listeners, tracing)
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
+    is_wanted = config.backup.restore and not (folder / DATABASE).exists()
+    if is_wanted and not await any_seed_responds(config, ring_secrets, fresh(0).inc):
+        await restore_empty(config, clock.now_ms(), server.tell)
     server.tell("joining the ring")
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))
     stack.callback(store.close)
@@ -222,6 +226,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
         services, frontend = agent.services, Frontend(agent.services)
         await begin_joining(services.peers)
         await agent.announce()
+        await complete_restore(config, services.queue)
         opened.server.serve(frontend)
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)

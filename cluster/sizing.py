@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import cycle, islice, product
 from pathlib import Path
 
+from agent.backups.kept_times import kept_times
+
 COSTS_FILE = Path(__file__).with_name("unit_costs.json")
 
 PEAK = 10.0  # peak rate divided by the daily mean
@@ -22,6 +24,7 @@ SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
+BACKUP_SHARE = 72 / 356  # of a database's size: the `backups` benchmark in docs/performance.md
 
 STEP_S, SIMULATED_S = 0.005, 30.0
 
@@ -85,6 +88,8 @@ class Workload:
     profile_bytes: int = 100
     readers: bool = False
     redundant: bool = False
+    backup_minutes: int = 15
+    backup_days: int = 14
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +108,7 @@ class Size:
         deletion of keys, with `outage_disk_bytes` of spare disk.
     outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
         windows that cannot expire.
+    backup_bytes, backup_bytes_per_day: what this region keeps in the backup store, and uploads.
     """
 
     results_a_s: float
@@ -121,6 +127,8 @@ class Size:
     outage_at_mean_s: int
     outage_disk_bytes: int
     outage_disk_bytes_per_day: int
+    backup_bytes: int
+    backup_bytes_per_day: int
     direct_reads: bool
     reader_processes: int
     reader_machines: int
@@ -190,6 +198,9 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     )
     copies = 2 if load.redundant else 1
     spare_keys = shards * load.facts_max - live_keys
+    backups_bytes = copies * live_bytes * BACKUP_SHARE  # each copy of a shard uploads it
+    list_bytes = costs.final_bytes + load.groupings * costs.group_final_bytes  # without the index
+    lists_bytes_per_day = final_rows * list_bytes / max(1, load.history_days)
     return Size(
         results_a_s=results_per_s,
         reads_per_s=reads_per_s,
@@ -209,6 +220,10 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         outage_disk_bytes_per_day=round(
             load.players * load.matches * costs.key_bytes + scores_per_day * score_bytes
         ),
+        backup_bytes=round(_backups_kept(load) * backups_bytes + final_rows * list_bytes),
+        backup_bytes_per_day=round(
+            DAY_S / 60 / load.backup_minutes * backups_bytes + lists_bytes_per_day
+        ),
         direct_reads=False,
         reader_processes=reader_processes,
         reader_machines=reader_machines,
@@ -221,6 +236,11 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
             **({"readers": reader_cores / reader_processes} if reader_processes else {}),
         },
     )
+
+
+def _backups_kept(load: Workload) -> int:
+    keep_ms = load.backup_days * DAY_S * 1_000
+    return len(kept_times(range(0, keep_ms + 1, load.backup_minutes * 60_000), keep_ms, keep_ms))
 
 
 def _stored_rows(load: Workload) -> tuple[int, int, int, int]:

@@ -12,7 +12,7 @@ from agent.api.http.route import Route
 from agent.api.peers import SHARD_PEER, answer_calls
 from agent.api.probes import SHARD_METRICS
 from agent.region.known_regions import SHARD_MACHINES
-from agent.region.shard_client import VERSION
+from agent.region.shard_wire import VERSION
 from agent.service.admin import clock, ring, ring_changes
 from agent.service.admin.readiness import SHARD_LEAVING, SHARD_READY
 from agent.service.services import Services

@@ -4,8 +4,9 @@
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.json     its manifest, written last
     RING/REGION/finals/NAME.SHA256                    a list of final standings
 
-SCHEDULED is a multiple of `backup.every`, and so the same on all machines. No object ever changes.
-Objects with other names are ignored, and never deleted.
+SCHEDULED is a multiple of `backup.every`, and so the same on all machines. The backup after a
+restore adds a second if that time is taken. None of these objects ever changes. lineage.py and
+erasure_list.py name further objects; all others are ignored, and never deleted.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from agent.backups.object_store import Stored
 from agent.config import NAME
 from agent.entry import rfc3339
 from agent.errors import StoreError
+from agent.store.archive import AsOf
 from agent.store.list_folder import FILE_NAME
 
 FORMAT = 1
@@ -73,12 +75,28 @@ class ListFile(msgspec.Struct, frozen=True):
     sha256: str
 
 
+class Lineage(msgspec.Struct, frozen=True):
+    """Where a database comes from.
+
+    writes: its version vector.
+    started_ms: by agent, when its newest known incarnation began.
+    """
+
+    writes: dict[int, int]
+    started_ms: dict[str, int]
+
+
 class Manifest(msgspec.Struct, frozen=True):
-    """What belongs to a part. `sha256` is that of its whole `.backup` object."""
+    """What belongs to a part. `sha256` is that of its whole `.backup` object.
+
+    Older versions neither write nor read `lineage` and `as_of`.
+    """
 
     format: int
     sha256: str
     lists: list[ListFile]
+    lineage: Lineage | None = None
+    as_of: AsOf | None = None
 
 
 class Scheduled(NamedTuple):
@@ -90,6 +108,11 @@ class Scheduled(NamedTuple):
     def region(self) -> str:
         """Where it was taken."""
         return self.parts[0].region
+
+    @property
+    def agents(self) -> set[str]:
+        """The agents that took it."""
+        return {part.agent for part in self.parts}
 
     @property
     def scheduled_ms(self) -> int:

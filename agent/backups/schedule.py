@@ -1,4 +1,4 @@
-"""The loop that starts a shard's scheduled backups, and knows how old the last good one is."""
+"""The loops that start a shard's uploads, and know how old the last good backup is."""
 
 from __future__ import annotations
 
@@ -15,22 +15,46 @@ from contextlib import suppress
 import msgspec
 
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Part
+from agent.backups.catalog import Lineage, Part
+from agent.backups.erasure_list import ErasureTask
 from agent.backups.upload import Report, Task
 from agent.child_process import import_environment
 from agent.config import Config
+from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
+from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
+from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
+from agent.store.readers import Readers
 
 RETRY_S = 60.0
 CLOCK_CHECK_S = 60.0  # the clock may be set during a pause
 OVERDUE_INTERVALS = 3  # as TallyringBackupOld in deploy/alerts.yml
+REGIONS_POLL_S = 0.05
+ERASURES_POLL_S = 1.0
+ERASURES_PAUSE_MIN_S = 5.0
+ERASURES_PER_S = 1_000  # every upload has all hashes, so a longer list is uploaded less often
+
+
+async def wait_for_regions(
+    queue: CommitQueue, now_ms: Callable[[], int], until_ms: int, wait_s: float
+) -> AsOf:
+    """Wait up to `wait_s` for every region's writes up to `until_ms`; returns what is there."""
+    deadline_s = time.monotonic() + wait_s
+    while True:
+        as_of = queue.state.as_of(now_ms())
+        if all((ms or 0) >= until_ms for ms in as_of.values()) or time.monotonic() >= deadline_s:
+            return as_of
+        await asyncio.sleep(REGIONS_POLL_S)
 
 
 class BackupSchedule:
     """Backs up one shard at every multiple of `backup.every`, and at startup if one is due.
+
+    Shard 0 also uploads the hashes of erased names whenever there are new ones.
 
     Args:
         joined: set once the agent has the ring's data. An empty database must not become `latest`.
@@ -41,17 +65,24 @@ class BackupSchedule:
     """
 
     def __init__(
-        self, config: Config, now_ms: Callable[[], int], joined: asyncio.Event, local_shards: int
+        self,
+        config: Config,
+        queue: CommitQueue,
+        readers: Readers,
+        now_ms: Callable[[], int],
+        joined: asyncio.Event,
+        local_shards: int,
     ) -> None:
+        self._queue, self._readers = queue, readers
         self._config, self._now_ms, self._joined = config, now_ms, joined
         self._local_shards = local_shards
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
-        self._loop = BackgroundLoop(
-            "backups",
-            self._turn,
-            retry_s=min(RETRY_S, config.backup.every_ms / 1_000),
-            survives=(StoreError, OSError),
+        self._erasures_done = 0
+        retry_s, survives = min(RETRY_S, config.backup.every_ms / 1_000), (StoreError, OSError)
+        self._loop = BackgroundLoop("backups", self._turn, retry_s=retry_s, survives=survives)
+        self._erasure_loop = BackgroundLoop(
+            "erasure_backups", self._upload_erasures, retry_s=retry_s, survives=survives
         )
         self.every_s = config.backup.every_ms / 1_000 if config.backup.to else None
         self.taken_ms: int | None = None
@@ -59,7 +90,7 @@ class BackupSchedule:
     @property
     def error(self) -> str:
         """Why the last attempt failed; empty if it did not."""
-        return self._loop.error
+        return self._loop.error or self._erasure_loop.error
 
     def age_s(self) -> float | None:
         """The age of the last good backup: infinite if none is known, None without `backup.to`."""
@@ -79,18 +110,41 @@ class BackupSchedule:
         await self._remove_copy()
         if self.every_s is not None:
             await self._joined.wait()
-            await self._loop.run()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._loop.run())
+                if self._config.served[0] == 0:
+                    tasks.create_task(self._erasure_loop.run())
 
     async def _turn(self) -> float:
         every_ms, now_ms = self._config.backup.every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms
         if scheduled_ms != self._done_ms:
-            await self._run_process(self._task(scheduled_ms, now_ms))
+            wait_s = min(self._config.gossip.replicated_s, every_ms / 2_000)
+            as_of = await wait_for_regions(self._queue, self._now_ms, scheduled_ms, wait_s)
+            try:
+                await self._run_process(self._task(scheduled_ms, as_of))
+            finally:
+                await self._remove_copy()
             self._done_ms = scheduled_ms
         return min(CLOCK_CHECK_S, (scheduled_ms + every_ms - self._now_ms()) / 1_000)
 
-    def _task(self, scheduled_ms: int, now_ms: int) -> Task:
+    async def _upload_erasures(self) -> float:
+        config, erasures = self._config, len(self._queue.state.erased)
+        if erasures == self._erasures_done:
+            return ERASURES_POLL_S
+        await self._readers.flush()  # the process reads only the tables
+        ring, database = ring_name(config.ring.name), str(config.agent.data_dir / DATABASE)
+        await self._run_process(
+            ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)
+        )
+        self._erasures_done = erasures
+        pause_s = max(ERASURES_PAUSE_MIN_S, erasures / ERASURES_PER_S)
+        return min(pause_s, config.backup.every_ms / 1_000)
+
+    def _task(self, scheduled_ms: int, as_of: AsOf) -> Task:
         config, agent = self._config, self._config.agent
+        state, now_ms = self._queue.state, self._now_ms()
+        started_ms = {name: began_ms(state.ring.newest_inc(name)) for name in state.ring.agents}
         ring, shard, shards = ring_name(config.ring.name), config.served[0], config.ring.shards
         return Task(
             url=config.backup.to,
@@ -101,9 +155,12 @@ class BackupSchedule:
             keep_ms=config.backup.keep_ms,
             free_min_bytes=agent.disk_free_min_bytes,
             local_shards=self._local_shards,
+            lineage=Lineage({**state.vv, state.inc: state.seq}, started_ms),
+            as_of=as_of,
+            restored_ms=Checkpoint.RESTORED.of(state),
         )
 
-    async def _run_process(self, task: Task) -> None:
+    async def _run_process(self, task: Task | ErasureTask) -> None:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "agent.backups.upload"),
             stdin=PIPE,
@@ -125,7 +182,6 @@ class BackupSchedule:
                 process.kill()
             process.stdin.close()
             await process.wait()
-            await self._remove_copy()
 
     async def _remove_copy(self) -> None:
         """A process that was killed leaves its copy of the database."""

@@ -12,20 +12,9 @@ from agent.backups.catalog import (
     part_of,
     read_manifest,
 )
+from agent.backups.kept_times import ALL_MS, kept_times
+from agent.backups.lineage import restores_in
 from agent.backups.object_store import Stored
-
-HOUR_MS, DAY_MS = 3_600_000, 86_400_000
-ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS
-
-
-def kept_times(times_ms: Collection[int], now_ms: int, keep_ms: int) -> set[int]:
-    """All recent times, then the first of each hour, then of each day; and always the newest."""
-    first: dict[tuple[int, int], int] = {}
-    for time_ms in sorted(times_ms):
-        if (age_ms := now_ms - time_ms) <= keep_ms:
-            period_ms = 1 if age_ms <= ALL_MS else HOUR_MS if age_ms <= HOURLY_MS else DAY_MS
-            first.setdefault((period_ms, time_ms // period_ms), time_ms)
-    return {*first.values(), max(times_ms)}
 
 
 def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
@@ -43,12 +32,15 @@ def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
 
 
 def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
-    """Delete a region's expired backups, and the lists that only they used."""
+    """Delete a region's expired backups, the lists that only they used, and older restores."""
     objects = bucket.objects(prefix)
     # An agent whose clock is far ahead must not expire everything.
     now_ms = min(now_ms, max((each.written_ms for each in objects.values()), default=0))
     bucket.delete(expired_keys(objects, now_ms, keep_ms))
     bucket.delete(_unused_lists(bucket, bucket.objects(prefix), now_ms - keep_ms))
+    if backups := complete_backups(objects):
+        before_ms = min(now_ms - keep_ms, backups[0].taken_ms)
+        bucket.delete([each.key for each in restores_in(objects) if each.restored_ms < before_ms])
     bucket.delete_unfinished(prefix, now_ms - keep_ms)
 
 

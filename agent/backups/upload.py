@@ -2,8 +2,8 @@
 
     python -m agent.backups.upload
 
-The agent writes a `Task` to its standard input, and reads a `Report` per line. The process exits
-when its input is closed, so it does not outlive the agent.
+The agent writes a `Task` or an `ErasureTask` to its standard input, and reads a `Report` per line.
+The process exits when its input is closed, so it does not outlive the agent.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from threading import Thread
 from typing import IO
@@ -25,6 +26,7 @@ import msgspec
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     FORMAT,
+    Lineage,
     ListFile,
     Manifest,
     Part,
@@ -32,8 +34,11 @@ from agent.backups.catalog import (
     finished_parts,
     read_manifest,
 )
+from agent.backups.erasure_list import ErasureTask, upload_erasures
+from agent.backups.lineage import is_related
 from agent.backups.thinning import thin
 from agent.errors import ConfigError, StoreError
+from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.disk_room import missing_bytes
 from agent.store.gradual_files import remove_gradually
@@ -44,8 +49,11 @@ ROOM_FACTOR = 2  # a copy of the database, and the compressed file
 POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
 
 
-class Task(msgspec.Struct, frozen=True):
-    """One backup to make. `part.taken_ms` is the agent's time at the system time `started_s`."""
+class Task(msgspec.Struct, frozen=True, tag=True):
+    """One backup to make. `part.taken_ms` is the agent's time at the system time `started_s`.
+
+    restored_ms: when the database was restored; 0 if it never was.
+    """
 
     url: str
     part: Part
@@ -55,6 +63,9 @@ class Task(msgspec.Struct, frozen=True):
     keep_ms: int
     free_min_bytes: int
     local_shards: int
+    lineage: Lineage
+    as_of: AsOf
+    restored_ms: int
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -73,14 +84,14 @@ class Upload:
         self._scratch = self._database.parent / SCHEDULED_FOLDER
         self._prefix = f"{task.part.ring}/{task.part.region}"
         self._began_s = time.monotonic() - (time.time() - task.started_s)
-        if Path(task.url).is_absolute():
-            make_folder(Path(task.url))
-        self._bucket = Bucket(task.url)
+        self._bucket = _bucket_at(task.url)
 
     def run(self) -> None:
         """Upload this shard unless that is done, wait for the other shards, and thin."""
         keys = self._bucket.objects(self._prefix)
+        self._check_related(keys)
         self._report_newest(keys)
+        self._part = self._part._replace(scheduled_ms=self._time_after_restore(keys))
         me = self._part.agent, self._part.shard, self._part.shards
         own = [each for each in finished_parts(keys) if (each.agent, each.shard, each.shards) == me]
         try:
@@ -92,6 +103,27 @@ class Upload:
                 self._thin()
             raise
         self._thin()
+
+    def _check_related(self, keys: Collection[str]) -> None:
+        """A ring that started empty must neither become `latest` nor expire the old backups."""
+        for newest in complete_backups(keys)[-1:]:
+            part = newest.parts[self._part.shard % len(newest.parts)]
+            if not is_related(self._bucket, part, self._task.lineage):
+                raise StoreError(
+                    f"{self._bucket.url}: this ring started empty, but {self._prefix} has the"
+                    " backups of an earlier ring; restore one, or to keep the new ring, move them"
+                    " or change backup.to"
+                )
+
+    def _time_after_restore(self, keys: Collection[str]) -> int:
+        """The scheduled time, or the next second that has no part from before a restore."""
+        shard = self._part.shard, self._part.shards
+        taken = {
+            each.scheduled_ms
+            for each in finished_parts(keys)
+            if (each.shard, each.shards) == shard and each.taken_ms < self._task.restored_ms
+        }
+        return next(ms for ms in count(self._part.scheduled_ms, 1_000) if ms not in taken)
 
     def _now_ms(self) -> int:
         return self._part.taken_ms + round((time.monotonic() - self._began_s) * 1_000)
@@ -108,7 +140,7 @@ class Upload:
         return bool(backups)
 
     def _wait_for_other_shards(self) -> None:
-        pause_s, next_ms = POLL_MIN_S, self._part.scheduled_ms + self._task.every_ms
+        pause_s, next_ms = POLL_MIN_S, self._task.part.scheduled_ms + self._task.every_ms
         while not self._report_newest(self._bucket.objects(self._part.folder)):
             if (left_s := (next_ms - self._now_ms()) / 1_000) <= 0:
                 return
@@ -121,7 +153,14 @@ class Upload:
         self._scratch.mkdir()
         file = self._scratch / "shard"
         try:
-            write_backup(self._database, file, self._now_ms(), with_lists=False, gradually=True)
+            write_backup(
+                self._database,
+                file,
+                self._now_ms(),
+                with_lists=False,
+                gradually=True,
+                as_of=self._task.as_of,
+            )
             part = self._part._replace(taken_ms=self._now_ms())
             # After the database is copied, because a list exists before its certificate.
             lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
@@ -131,7 +170,8 @@ class Upload:
         finally:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
-        self._bucket.write(part.manifest_key, msgspec.json.encode(Manifest(FORMAT, sha256, lists)))
+        manifest = Manifest(FORMAT, sha256, lists, self._task.lineage, self._task.as_of)
+        self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:
         known = {}
@@ -161,6 +201,12 @@ class Upload:
             raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
 
 
+def _bucket_at(url: str) -> Bucket:
+    if Path(url).is_absolute():
+        make_folder(Path(url))
+    return Bucket(url)
+
+
 def _sha256(content: IO[bytes]) -> str:
     digest = hashlib.sha256()
     while block := content.read(2**20):
@@ -182,10 +228,13 @@ def main() -> int:
     """Carry out the task on standard input; returns the exit code."""
     os.nice(19)
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    task = msgspec.json.decode(sys.stdin.readline(), type=Task)
+    task = msgspec.json.decode(sys.stdin.readline(), type=Task | ErasureTask)
     Thread(target=_exit_with_agent, daemon=True).start()
     try:
-        Upload(task, _print).run()
+        if isinstance(task, Task):
+            Upload(task, _print).run()
+        else:
+            upload_erasures(_bucket_at(task.url), task)
     except (ConfigError, StoreError, OSError) as error:
         _print(Report(error=str(error)))
         return 1

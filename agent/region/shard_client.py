@@ -27,14 +27,11 @@ from agent.errors import (
 from agent.gossip.client import why_unreachable
 from agent.gossip.ring_secret import shard_token
 from agent.ranks.coalesce import Coalescer
+from agent.region.shard_wire import PATH, SHARD, TIMEOUT_S
 from agent.region.silent_shards import SilentShards
 from agent.shards import NO_SHARD, name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
-VERSION = "3."  # prefixes call names; increase it when the types of a call change
-PATH = f"/v1/shard/{VERSION}"
-SHARD = "Shard"  # the authorization scheme between shards
-TIMEOUT_S = 10.0  # for another shard's answer; above gossip.replicated_s, which it may wait for
 WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
 CALLS_MAX = 32  # that wait together
 # Of one request with several of them. One that is larger alone, with a client's whole batch, has a

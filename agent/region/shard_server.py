@@ -6,6 +6,7 @@ import asyncio
 
 import msgspec
 
+from agent.backups.schedule import wait_for_regions
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import NotFound, Unavailable
@@ -14,10 +15,12 @@ from agent.region.merged_ranks import SHARD_SIZE, ShardMembers
 from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
 from agent.region.reader_policy import READER_POLICY, PolicyRequest, PolicyUpdate
 from agent.region.region import Region
-from agent.region.shard_client import CALLS, VERSION
+from agent.region.shard_client import CALLS, ShardCall
+from agent.region.shard_wire import LAG, VERSION
 from agent.region.standings import SHARD_STANDINGS
 from agent.store import pace
 
+SHARD_LAG = ShardCall[None, dict[str, int | None]](LAG, None, dict[str, int | None])
 _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
@@ -45,6 +48,14 @@ async def _reader_policy(region: Region, request: PolicyRequest) -> PolicyUpdate
         await region.policy.changed()
     changes = versions.changes(region.state, request.number)
     return PolicyUpdate(changes, region.now_ms(), None if clock is None else clock.now_ms())
+
+
+@SHARD_LAG
+async def _lag(region: Region, _request: None) -> dict[str, int | None]:
+    """By region, how many ms of writes from before the call are still missing; None if unknown."""
+    called_ms, wait_s = region.now_ms(), region.config.gossip.replicated_s
+    as_of = await wait_for_regions(region.queue, region.now_ms, called_ms, wait_s)
+    return {name: None if ms is None else max(0, called_ms - ms) for name, ms in as_of.items()}
 
 
 @SHARD_SIZE

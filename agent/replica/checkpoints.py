@@ -24,6 +24,7 @@ class Checkpoint(IntEnum):
     POLICY_LOG = -3  # the log of shard 0 that this shard copies
     POLICY_LSN = -4  # and up to where
     JOINING = -5  # 1 while a database that started empty lacks the ring's data
+    RESTORED = -6  # when the database was restored from a backup, in ms since 1970
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

@@ -80,8 +80,7 @@ async def bootstrap(
     Returns whether there is a database now. If not, the log says why, and ordinary exchanges bring
     everything.
     """
-    urls = [url for seed in config.ring.seeds if (url := seed.rstrip("/")) != config.advertise]
-    fetching = _Fetching(database.parent)
+    urls, fetching = _seed_urls(config), _Fetching(database.parent)
     if not urls or await asyncio.to_thread(database.exists):
         fetching.forget()
         return False
@@ -96,6 +95,26 @@ async def bootstrap(
         return False
     finally:
         await calls.client.close()
+
+
+async def any_seed_responds(config: Config, ring_secrets: Secrets, inc: int) -> bool:
+    """Whether a running agent of the ring can supply its data. `inc`: see `SnapshotClient`."""
+    calls = SnapshotClient(config, ring_secrets, inc)
+
+    async def responds(url: str) -> bool:
+        with suppress(ExchangeRefused):
+            await calls.look(PeerConnection(url))
+            return True
+        return False
+
+    try:
+        return any(await asyncio.gather(*map(responds, _seed_urls(config))))
+    finally:
+        await calls.client.close()
+
+
+def _seed_urls(config: Config) -> list[str]:
+    return [url for seed in config.ring.seeds if (url := seed.rstrip("/")) != config.advertise]
 
 
 class _Fetching:

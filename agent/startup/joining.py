@@ -60,7 +60,8 @@ def missing_seeds(peers: Peers) -> list[str]:
 async def _wait_for_data(peers: Peers) -> None:
     folder, logged = peers.config.agent.data_dir, list[str]()
     while not has_joined(peers, is_declared_new=is_new_ring(folder)):
-        if (seeds := missing_seeds(peers)) and seeds != logged:
+        has_failed = any(link.failures for link in peers.links.values())
+        if has_failed and (seeds := missing_seeds(peers)) and seeds != logged:
             logger.warning("waiting_for_seeds", seeds=seeds, hint=NEW_RING_HINT)
             logged = seeds
         await asyncio.sleep(POLL_S)

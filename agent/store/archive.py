@@ -17,7 +17,7 @@ import os
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO, TypeAlias
 
@@ -41,6 +41,9 @@ ZSTD_LEVEL = 3
 Progress: TypeAlias = Callable[[str, int, int], None]
 """(what is being done, how much of it is done, of how much); may raise to give up."""
 
+AsOf: TypeAlias = dict[str, int | None]
+"""By region, the time up to which a backup has its writes; None if that is unknown."""
+
 
 def in_silence(_stage: str, _done: int, _total: int) -> None:
     """A Progress that reports nothing."""
@@ -55,6 +58,7 @@ class Backup:
     cells: how many cells it holds.
     taken_ms: when, in ms since 1970, by that agent's clock.
     database_bytes: how large the SQLite file is.
+    as_of: None if the agent was stopped, or older.
     """
 
     ring: str
@@ -67,6 +71,7 @@ class Backup:
     cells: int
     taken_ms: int
     database_bytes: int
+    as_of: AsOf | None = None
 
 
 def begins_with(path: Path, magic: bytes) -> bool:
@@ -118,7 +123,9 @@ def pack(
     Raises:
         OSError: it can't be written.
     """
-    header = msgspec.json.encode(backup)
+    header = msgspec.json.encode(
+        {name: it for name, it in asdict(backup).items() if it is not None}
+    )
     digest = hashlib.sha256()
     size = -1 if lists else backup.database_bytes
     compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=size)

@@ -25,6 +25,7 @@ from agent.replica.membership import Ring
 from agent.store.archive import (
     MAGIC,
     SQLITE_MAGIC,
+    AsOf,
     Backup,
     Progress,
     begins_with,
@@ -53,6 +54,7 @@ from agent.store.tables import Tables
 from agent.store.writeback import write_out
 
 SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while one is being made
+RESTORE_NOTE = "restore.note"  # in the data directory, from a restore until the next start
 UNREADABLE = "its data cannot be imported"
 REPLAY_CACHE_KIB = 32 * 1024
 COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can be cancelled
@@ -75,6 +77,7 @@ def write_backup(
     overwrite: bool = False,
     with_lists: bool = True,
     gradually: bool = False,
+    as_of: AsOf | None = None,
 ) -> Backup:
     """Back up an agent's file, also while the agent writes to it.
 
@@ -83,6 +86,7 @@ def write_backup(
 
     Args:
         gradually: use the disk in short steps, so that a running agent's writes do not wait.
+        as_of: of the agent before this call, for the header.
 
     Raises:
         StoreError: `database` can't be read or is damaged, or `target` exists or can't be written.
@@ -100,6 +104,7 @@ def write_backup(
     try:
         with _copied(database, copy, step) as journal:
             backup = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
+        backup = replace(backup, as_of=as_of)
         if gradually:
             with copy.open("rb") as file:
                 write_out(file.fileno())  # the pages that the journal's commits changed

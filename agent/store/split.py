@@ -25,11 +25,11 @@ from agent.errors import ConfigError, StoreError
 from agent.shards import folder_of, shard_of
 from agent.store import manual_clock
 from agent.store.archive import Progress, in_silence
-from agent.store.backup import adopt
+from agent.store.backup import RESTORE_NOTE, adopt
 from agent.store.final_list import chunk_count, rows_in, unpaced
 from agent.store.identity import Identity
 from agent.store.list_folder import ListFolder, lists_folder
-from agent.store.lock import DATABASE, make_folder, sync_folder
+from agent.store.lock import DATABASE, give, make_folder, sync_folder
 from agent.store.old_lists import old_chunk, old_copies, old_spaces
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
@@ -122,8 +122,10 @@ def make_shard(
             cells = keep_shard(connection, *part)
             connection.execute("VACUUM")  # the names of others are gone from the file as well
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
-        with suppress(FileNotFoundError):
-            shutil.copy(former_folder / manual_clock.FILE, new)
+        for name in (manual_clock.FILE, RESTORE_NOTE):
+            with suppress(FileNotFoundError):
+                shutil.copy(former_folder / name, new)
+                give(new / name, new)
         new.replace(folder)
         sync_folder(folder.parent)
     except sqlite3.Error as error:

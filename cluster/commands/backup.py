@@ -13,7 +13,7 @@ from cluster.commands.terminal import config_option, file_errors, json_option, p
 
 if TYPE_CHECKING:
     from agent.config import Config
-    from agent.store.archive import Backup
+    from agent.store.archive import AsOf, Backup
 
 
 @click.command(
@@ -32,13 +32,19 @@ def backup(file: Path, config_file: Path, force: bool, as_json: bool) -> None:
     """
     from agent.config import load
     from agent.shards import files_of
+    from cluster.commands.backup_lag import wait_for_shards
 
     with file_errors():
-        for config, own in files_of(load(config_file), file):
-            _back_up(config, own, force, as_json)
+        files = files_of(load(config_file), file)
+        taken_ms = time.time_ns() // 1_000_000
+        as_ofs = wait_for_shards([config for config, _ in files], taken_ms)
+        for (config, own), as_of in zip(files, as_ofs, strict=True):
+            _back_up(config, own, taken_ms, as_of, force, as_json)
 
 
-def _back_up(config: Config, file: Path, force: bool, as_json: bool) -> None:
+def _back_up(
+    config: Config, file: Path, taken_ms: int, as_of: AsOf | None, force: bool, as_json: bool
+) -> None:
     from agent.store.backup import write_backup
     from agent.store.lock import DATABASE
 
@@ -47,10 +53,11 @@ def _back_up(config: Config, file: Path, force: bool, as_json: bool) -> None:
         done = write_backup(
             config.agent.data_dir / DATABASE,
             file,
-            time.time_ns() // 1_000_000,
+            taken_ms,
             progress=report,
             overwrite=force,
             gradually=True,
+            as_of=as_of,
         )
     took_s = time.monotonic() - began
     size = file.stat().st_size

@@ -40,24 +40,35 @@ def backups() -> None:
 @ring_option
 @json_option
 def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
-    """List the complete backups at URL, oldest first."""
+    """List the complete backups at URL, oldest first.
+
+    A backup is abandoned if it has writes that a restore to an earlier time discarded.
+    """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import ring_objects, select
+    from agent.backups.lineage import History
 
     with file_errors():
-        objects = ring_objects(Bucket(url), ring)
+        bucket = Bucket(url)
+        objects = ring_objects(bucket, ring)
+        history = History(bucket, objects)
         documents = [
-            _document(each) | {"bytes": sum(objects[p.data_key].size_bytes for p in each.parts)}
+            _document(each)
+            | {
+                "bytes": sum(objects[part.data_key].size_bytes for part in each.parts),
+                "abandoned": history.abandoned_by(each) is not None,
+            }
             for each in select(url, objects, ring, region)
         ]
     if as_json:
         click.echo(json.dumps({"backups": documents}))
     elif documents:
-        table = Table("time", "region", ">shards", ">bytes", "agents")
+        table = Table("time", "region", ">shards", ">bytes", "agents", "")
         for each in documents:
             numbers = str(each["shards"]), f"{each['bytes']:,}"
             agents = safe(", ".join(each["agents"]))
-            table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents)
+            mark = "abandoned" if each["abandoned"] else ""
+            table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents, mark)
         show_table(table)
     else:
         say("no complete backups")
@@ -77,13 +88,19 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
     """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import choose, ring_objects, select
-    from agent.backups.download import parse_when, verify_backup
+    from agent.backups.download import LATEST, parse_when, verify_backup
+    from agent.backups.lineage import History
     from agent.errors import StoreError
 
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
-        stored = select(url, ring_objects(bucket, ring), ring, region)
+        objects = ring_objects(bucket, ring)
+        stored = select(url, objects, ring, region)
         newest = choose(url, stored, at_ms)
+        if when == LATEST:
+            history = History(bucket, objects)
+            for name, last in newest.items():
+                newest[name] = history.newest_kept(it for it in stored if it.region == name) or last
     chosen = stored if when is None else [*newest.values()]
     documents, intact = [], set[str]()
     with progress_bar() as report:
@@ -112,5 +129,5 @@ def _document(backup: Scheduled) -> dict[str, Any]:
         "scheduled_at": rfc3339(backup.scheduled_ms),
         "region": backup.region,
         "shards": len(backup.parts),
-        "agents": sorted({part.agent for part in backup.parts}),
+        "agents": sorted(backup.agents),
     }

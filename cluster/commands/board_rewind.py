@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
 
 from cluster.commands.api import Api, api_options
 from cluster.commands.terminal import dry_run_option, yes_option
+
+
+def _check_suffix(_context: click.Context, _option: object, file: Path | None) -> Path | None:
+    if file is not None and file.suffix.lower() not in (".csv", ".jsonl"):
+        raise click.BadParameter("must end in .csv or .jsonl")
+    return file
 
 
 @click.command(
@@ -26,6 +33,16 @@ from cluster.commands.terminal import dry_run_option, yes_option
     help="Location of the scheduled backups. Default: the agent's backup.to.",
 )
 @click.option("--region", help="Region whose scheduled backups to use. Default: the agent's.")
+@click.option(
+    "--allow-incomplete", is_flag=True, help="Accept a backup that lacks another region's writes."
+)
+@click.option(
+    "--affected",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_check_suffix,
+    help="Write all members whose score changed to this .csv or .jsonl file, also for closed and"
+    " certified windows.",
+)
 @dry_run_option
 @yes_option
 @api_options
@@ -38,6 +55,6 @@ def rewind(api: Api, **options: Any) -> None:
     Results before and after the interval stay; good results within it are removed too. Repeating
     the command, in any region, changes nothing twice; run an interrupted rewind again to finish it.
     """
-    from cluster.commands.rewind.run import run_rewind
+    from cluster.commands.rewind.run import Options, run_rewind
 
-    run_rewind(api, **options)
+    run_rewind(api, Options(**options))

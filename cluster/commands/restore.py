@@ -8,7 +8,6 @@ import shutil
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,11 +23,15 @@ from cluster.commands.terminal import (
     plural,
     progress_bar,
     safe,
+    say,
     show_table,
     typed,
 )
 
 if TYPE_CHECKING:
+    from agent.backups.catalog import Scheduled
+    from agent.backups.erasure_list import ErasureList
+    from agent.backups.restoring import RestoreNote
     from agent.config import Config
     from cluster.commands.restore_preview import RestorePreview
 
@@ -61,12 +64,15 @@ def restore(
     """Restore a stopped agent's database from a backup.
 
     SOURCE is a backup file, or the S3 URL or folder of scheduled backups. For those, WHEN is
-    'latest' or a time, which selects the newest backup without later writes. With shards, a
-    backup file stands for SOURCE.0, SOURCE.1 and so on.
+    'latest' or a time, which selects the newest backup without later writes. 'latest' skips
+    backups that an earlier restore has abandoned. With shards, a backup file stands for SOURCE.0,
+    SOURCE.1 and so on.
 
-    The agent gets a new identity and fetches newer data from its peers. An existing database is
-    moved aside.
+    The agent gets a new identity and fetches newer data from its peers. It repeats the erasures
+    that are recorded with the scheduled backups. An existing database is moved aside.
     """
+    from agent.backups.download import parse_when
+    from agent.backups.restoring import RestoreNote
     from agent.config import load
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
@@ -78,11 +84,56 @@ def restore(
         for config in configs:
             held = f"agent {config.name} is running on this folder: stop it first"
             stack.enter_context(locked(config.agent.data_dir, held))
+        base_ms = None
         if when is not None:
-            files = _downloaded_files(stack, machine, source, when, region or machine.agent.region)
-        for config, file in zip(configs, files, strict=True):
-            asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
-            _restore(config, file, dry_run, asked, as_json)
+            at_ms, region = parse_when(when), region or machine.agent.region
+            backup, files = _download(stack, machine, source, at_ms, region)
+            base_ms = None if at_ms is None else backup.scheduled_ms
+        if dry_run:
+            for config, file in zip(configs, files, strict=True):
+                asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
+                _preview(config, file, asked, as_json)
+            return
+        erasures = _stored_erasures(machine, None if when is None else source)
+        note = RestoreNote(time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms, erasures)
+        taken_ms = min(
+            _restore(config, file, note, as_json)
+            for config, file in zip(configs, files, strict=True)
+        )
+        _record(machine, note.restored_ms, taken_ms if when is None else base_ms)
+
+
+def _warn(text: str) -> None:
+    say(f"warning: {safe(text)}", err=True)
+
+
+def _stored_erasures(machine: Config, url: str | None) -> ErasureList:
+    """Those at the source of a scheduled backup. For a file, those at `backup.to` if possible."""
+    from agent.backups.bucket import Bucket
+    from agent.backups.erasure_list import ErasureList, download_erasures
+    from agent.errors import StoreError
+
+    if url or machine.backup.to:
+        try:
+            bucket = Bucket(url or machine.backup.to)
+            return download_erasures(bucket, bucket.objects(machine.ring.name), machine.ring.name)
+        except StoreError as error:
+            if url:
+                raise
+            _warn(f"erasures after the backup are repeated only if a peer has them: {error}")
+    return ErasureList()
+
+
+def _record(machine: Config, restored_ms: int, base_ms: int | None) -> None:
+    """`base_ms` is None for `latest`, which abandons no backup."""
+    from agent.backups.restoring import record_restore
+    from agent.errors import StoreError
+
+    if machine.backup.to and base_ms is not None:
+        try:
+            record_restore(machine, restored_ms, base_ms)
+        except StoreError as error:
+            _warn(f"later backups are not marked as abandoned: {error}")
 
 
 def _local_files(machine: Config, source: str, region: str | None) -> list[Path]:
@@ -100,19 +151,20 @@ def _local_files(machine: Config, source: str, region: str | None) -> list[Path]
     return files
 
 
-def _downloaded_files(
-    stack: ExitStack, machine: Config, url: str, when: str, region: str
-) -> list[Path]:
+def _download(
+    stack: ExitStack, machine: Config, url: str, at_ms: int | None, region: str
+) -> tuple[Scheduled, list[Path]]:
     """Download and check all shards of this machine, before any database is replaced."""
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import choose, ring_objects, select
-    from agent.backups.download import download_part, parse_when
+    from agent.backups.catalog import ring_objects
+    from agent.backups.download import download_part
+    from agent.backups.restoring import choose_backup
     from agent.shards import config_of
     from agent.store.backup import SCHEDULED_FOLDER
 
-    at_ms, bucket = parse_when(when), Bucket(url)
-    backups = select(url, ring_objects(bucket, machine.ring.name), machine.ring.name, region)
-    parts = choose(url, backups, at_ms)[region].parts
+    bucket, ring = Bucket(url), machine.ring.name
+    backup = choose_backup(bucket, ring_objects(bucket, ring), ring, region, at_ms, _warn)
+    parts = backup.parts
     if len(parts) != machine.ring.shards:
         raise CommandError(
             f"the backup has {plural(len(parts), 'shard')}, but ring.shards is"
@@ -126,24 +178,23 @@ def _downloaded_files(
         files.append(folder / "download")
         with progress_bar() as report:
             download_part(bucket, parts[shard], files[-1], progress=report)
-    return files
+    return backup, files
 
 
-def _restore(config: Config, file: Path, dry_run: bool, url: str | None, as_json: bool) -> None:
-    from agent.entry import rfc3339
-    from agent.store.backup import adopt
-    from agent.store.identity import identity_of
+def _preview(config: Config, file: Path, url: str | None, as_json: bool) -> None:
     from agent.store.lock import DATABASE
+    from cluster.commands.restore_preview import preview
 
-    database = config.agent.data_dir / DATABASE
-    if dry_run:
-        from cluster.commands.restore_preview import preview  # it asks other agents
+    _show_outlook(preview(config, file, config.agent.data_dir / DATABASE, url), config, as_json)
 
-        _show_outlook(preview(config, file, database, url), config, as_json)
-        return
-    now_ms = time.time_ns() // 1_000_000 + config.agent.clock_shift_ms
+
+def _restore(config: Config, file: Path, note: RestoreNote, as_json: bool) -> int:
+    """Restore one shard; returns the time of its backup."""
+    from agent.backups.restoring import restore_shard
+    from agent.entry import rfc3339
+
     with progress_bar() as report:
-        done = adopt(file, database, partial(identity_of, config, now_ms), report)
+        done = restore_shard(config, file, note, report)
     moved_to = None if done.moved_to is None else str(done.moved_to)
     document = {
         "backup": backup_document(done.backup),
@@ -165,6 +216,7 @@ def _restore(config: Config, file: Path, dry_run: bool, url: str | None, as_json
         )
         lines.append(_import_command(moved_to))
     click.echo(json.dumps(document) if as_json else "\n".join(lines))
+    return done.backup.taken_ms
 
 
 def _show_outlook(outlook: RestorePreview, config: Config, as_json: bool) -> None:

@@ -72,6 +72,8 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
 @_option("history_days", click.IntRange(0), "Days of final standings to provide disk for.")
 @_option("key_hours", click.FloatRange(0, 168), "Idempotency key retention, in hours.")
 @_option("facts_max", Number(), "The agent.facts_max setting: live keys per shard.")
+@_option("backup_minutes", click.IntRange(1, 10_080), "The backup.every setting, in minutes.")
+@_option("backup_days", click.IntRange(1, 3_650), "The backup.keep setting, in days.")
 @click.option(
     "--rank-bytes",
     type=click.IntRange(1, 10_000),
@@ -150,6 +152,8 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("of which final standings", gigabytes(found.finals_bytes)),
         *(by_machine if found.other_disk_bytes else ()),
         ("peak disk writes", f"{found.written_bytes_per_s / 1e6:,.1f} MB/s"),
+        ("backup storage", gigabytes(found.backup_bytes)),
+        ("backup uploads per day", gigabytes(found.backup_bytes_per_day)),
     ]
 
 

@@ -59,6 +59,8 @@ backup:
   to: ""
   every: 15m
   keep: 14d
+  # `latest` or a time: what a pod with an empty volume restores if no other agent responds.
+  restore: ""
   # A Secret of AWS_* variables, or a service account with access to the bucket.
   secret: ""
   serviceAccount: ""

@@ -193,6 +193,17 @@ def test_invalid_backup_settings_are_named_without_credentials(setting, value):
     assert "hunter2" not in str(raised.value)
 
 
+def test_a_restore_at_startup_needs_a_location_and_a_valid_time():
+    for backup, field in (
+        ({"restore": "latest"}, "backup.to"),
+        ({"to": "backups", "restore": "true"}, "backup.restore"),
+    ):
+        with pytest.raises(ConfigError) as raised:
+            _parsed(backup=backup)
+        assert raised.value.field == field
+    assert _parsed(backup={"to": "b", "restore": "2026-11-30T14:05:00Z"}).backup.restore
+
+
 def test_backup_settings_come_from_the_file_and_the_environment():
     assert _parsed(backup={"to": "backups"}).backup.to == "/nowhere/backups"
     document = {"agent": {"region": "eu"}, "ring": {"name": "r", "secret_file": "s"}}

@@ -66,6 +66,21 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     assert gigabytes(five.shard_0_disk_bytes) in output
 
 
+def test_backups_count_retention_copies_and_final_standings():
+    assert "72 MiB for a database of 356 MiB" in page("docs/performance.md")
+    load = Workload(1_000_000, history_days=0)
+    plain = size_of(load, COSTS)
+    one = plain.disk_bytes * 72 / 356
+    kept = 25 + 42 + 12  # 6 hours of all, then hourly up to 2 days, then daily
+    assert plain.backup_bytes == pytest.approx(kept * one)
+    assert plain.backup_bytes_per_day == pytest.approx(96 * one)
+    daily = size_of(replace(load, backup_minutes=1_440, backup_days=3, redundant=True), COSTS)
+    assert daily.backup_bytes == pytest.approx(4 * 2 * one)
+    certified = size_of(replace(load, history_days=365), COSTS)
+    lists_bytes = certified.finals_bytes / 2  # the index is not uploaded
+    assert certified.backup_bytes - plain.backup_bytes == pytest.approx(lists_bytes)
+
+
 def test_groupings_add_memory_disk_and_redis_cpu():
     costs = replace(
         COSTS, group_rank_bytes=130, group_score_bytes=90, group_final_bytes=7, group_update_us=10

@@ -12,7 +12,8 @@ from aiohttp import web
 
 from agent.errors import Forbidden, Unauthorized
 from agent.gossip.ring_secret import shard_token
-from agent.region.shard_client import SHARD, version_mismatch
+from agent.region.shard_client import version_mismatch
+from agent.region.shard_wire import SHARD
 from agent.service.tokens import LOOPBACK, Token, TokenStore
 
 _BEARER = "bearer "

@@ -19,7 +19,7 @@ from agent.api.http.auth import Auth
 from agent.config import TlsSection
 from agent.errors import Forbidden
 from agent.gossip.peer_call import PATH as PEER_PATH
-from agent.region.shard_client import SHARD
+from agent.region.shard_wire import SHARD
 from agent.tls import Tls, describe, tls_of
 
 HANDSHAKE_RECORD = b"\x16"  # the first byte of every TLS connection

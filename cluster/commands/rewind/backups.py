@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Scheduled, choose, ring_objects, select
+from agent.backups.catalog import Scheduled, choose, read_manifest, ring_objects, select
 from agent.backups.download import download_part
+from agent.backups.lineage import History
 from agent.entry import rfc3339, time_ms
 from agent.errors import Refused
 from agent.limits import TIME_MS_MAX
+from agent.store.archive import AsOf
 from agent.store.scratch import scratch_folder
 from cluster.commands.rewind.states import BackupState
-from cluster.commands.terminal import CommandError, file_errors, progress_bar
+from cluster.commands.terminal import CommandError, file_errors, progress_bar, safe, say
+
+CONSEQUENCES = {
+    "--from": "good entries that it lacks would be removed",
+    "--to": "bad entries that it lacks would remain",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +32,7 @@ class Backups:
     """Opens backups of one board until `stack` is closed.
 
     url, ring, region: where the scheduled ones are; `url` is empty if there are none.
+    allows_incomplete: whether a backup may lack another region's writes.
     """
 
     stack: ExitStack
@@ -31,13 +40,16 @@ class Backups:
     url: str
     ring: str
     region: str
+    allows_incomplete: bool
 
     def open(self, option: str, text: str) -> BackupState:
         """Open the value of `--from` or `--to`."""
         try:
             with file_errors(), progress_bar() as progress:
                 if any(map(os.path.isfile, (text, f"{text}.0"))):
-                    return BackupState(self.stack, Path(text), self.board, progress)
+                    state = BackupState(self.stack, Path(text), self.board, progress)
+                    self._check(option, state.as_ofs, state.time_ms, lambda: None)
+                    return state
                 at_ms = _parse_time(option, text)
                 if not self.url:
                     raise CommandError(
@@ -62,16 +74,68 @@ class Backups:
 
     def _choose(self, bucket: Bucket, option: str, at_ms: int) -> Scheduled:
         """The nearest backup outside the interval, so that the rewind covers all of it."""
-        backups = select(self.url, ring_objects(bucket, self.ring), self.ring, self.region)
+        keys = ring_objects(bucket, self.ring)
+        backups, history = select(self.url, keys, self.ring, self.region), History(bucket, keys)
         if option == "--from":
-            return choose(self.url, backups, at_ms)[self.region]
-        for backup in backups:
-            if backup.scheduled_ms >= at_ms:
-                return backup
-        raise CommandError(
-            f"--to: {self.url} has no backup from {rfc3339(at_ms)} or later",
-            "wait for the next backup, give a file from 'tallyring backup', or omit --to",
+            nearest = backups.index(choose(self.url, backups, at_ms)[self.region])
+            outside, side = backups[nearest::-1], "earlier"
+        else:
+            outside, side = [each for each in backups if each.scheduled_ms >= at_ms], "later"
+        candidates = (each for each in outside if not history.abandoned_by(each))
+        if (backup := next(candidates, None)) is None:
+            raise CommandError(
+                f"{option}: {self.url} has no backup from {rfc3339(at_ms)} or {side}",
+                "wait for the next backup, give a file from 'tallyring backup', or omit --to"
+                if option == "--to"
+                else "earlier backups were abandoned by a restore",
+            )
+
+        def as_ofs(each: Scheduled) -> list[AsOf | None]:
+            return [read_manifest(bucket, part).as_of for part in each.parts]
+
+        def alternative_ms() -> int | None:
+            for each in candidates:
+                if not _lacking(as_ofs(each), each.scheduled_ms):
+                    return each.taken_ms if option == "--from" else each.scheduled_ms
+            return None
+
+        self._check(option, as_ofs(backup), min(at_ms, backup.scheduled_ms), alternative_ms)
+        return backup
+
+    def _check(
+        self,
+        option: str,
+        as_ofs: Sequence[AsOf | None],
+        needed_ms: int,
+        alternative_ms: Callable[[], int | None],
+    ) -> None:
+        """Reject a backup that lacks writes from before `needed_ms`."""
+        if None in as_ofs:
+            unknown = "the backup does not record whether it has every region's writes"
+            say(f"warning: {option}: {unknown}; {CONSEQUENCES[option]}", err=True)
+        if not (lacking := _lacking(as_ofs, needed_ms)):
+            return
+        gaps = " and ".join(
+            f"of region {safe(region)}" + (f" since {rfc3339(ms)}" if ms else "")
+            for region, ms in sorted(lacking.items())
         )
+        detail = f"{option}: the backup may lack the writes {gaps}; {CONSEQUENCES[option]}"
+        if self.allows_incomplete:
+            say(f"warning: {detail}", err=True)
+            return
+        other = None if (ms := alternative_ms()) is None else rfc3339(ms)
+        remedy = (
+            "use an earlier backup" if option == "--from" else "use a backup from after they arrive"
+        )
+        hint = f"{f'use {option} {other}' if other else remedy}, or pass --allow-incomplete"
+        document = {"detail": detail, "hint": hint, "lacks": sorted(lacking), "alternative": other}
+        raise CommandError(detail, hint, document)
+
+
+def _lacking(as_ofs: Sequence[AsOf | None], needed_ms: int) -> dict[str, int]:
+    """By region, since when some shard lacks its writes; 0 if that is unknown."""
+    times = sorted((ms or 0, region) for as_of in as_ofs for region, ms in (as_of or {}).items())
+    return {region: ms for ms, region in reversed(times) if ms < needed_ms}
 
 
 def _parse_time(option: str, text: str) -> int:

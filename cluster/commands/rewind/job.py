@@ -142,7 +142,7 @@ class RewindJob:
             return self._post(interval | {"members": members}, shard=batch.shard, **query)
 
         stage = f"{'Comparing' if dry_run else 'Rewinding'} {window}"
-        changes = self._changes(self.end or live, window, stage, progress)
+        changes = self.changes(self.end or live, window, stage, progress)
         counts, largest, positions = Counter[str](), list[dict[str, Any]](), dict[int, str]()
         try:
             for batch, response in pipelined(_batches(changes, live.shards), send):
@@ -159,7 +159,7 @@ class RewindJob:
         outcomes = MAY_LACK_RESULTS.get(self.rule, ()) if self.end else ()
         return WindowSummary(window, dict(counts), largest, sum(counts[each] for each in outcomes))
 
-    def _changes(
+    def changes(
         self, end: BackupState | LiveState, window: str, stage: str, progress: Progress
     ) -> Iterator[Change]:
         """Join both states by name. A member that is only in the start did not change."""

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from dataclasses import asdict
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
+import msgspec
+
+from agent.boards.definition import Definition
 from agent.entry import rfc3339
 from agent.limits import AHEAD_MS_MAX
 from cluster.commands.api import Api, segment
+from cluster.commands.export_file import replacing
+from cluster.commands.rewind.affected import write_affected
 from cluster.commands.rewind.backups import Backups
 from cluster.commands.rewind.job import RewindJob, Summary
 from cluster.commands.rewind.report import report
@@ -31,28 +37,39 @@ REMEDIES = {
 }
 
 
-def run_rewind(
-    api: Api,
-    board: str,
-    start: str,
-    end: str | None,
-    backups_url: str | None,
-    region: str | None,
-    dry_run: bool,
-    yes: bool,
-) -> None:
+class Options(NamedTuple):
+    """The command's arguments."""
+
+    board: str
+    start: str
+    end: str | None
+    backups_url: str | None
+    region: str | None
+    allow_incomplete: bool
+    affected: Path | None
+    dry_run: bool
+    yes: bool
+
+
+def run_rewind(api: Api, options: Options) -> None:
     """Run the command."""
+    board, start, end, backups_url, region, allow_incomplete, affected, dry_run, yes = options
     shown = api.get(f"/v1/boards/{segment(board)}")
     definition = shown["definition"]
     check_rule(board, definition)
     live = LiveState(api, board)
     with ExitStack() as stack:
         url = backups_url or live.backups_url
-        backups = Backups(stack, board, url, live.ring, region or live.region)
+        backups = Backups(stack, board, url, live.ring, region or live.region, allow_incomplete)
         first = backups.open("--from", start)
         last = None if end is None else backups.open("--to", end)
         _check_backups(shown, live, first, last)
         job = RewindJob(api, board, definition["rule"], first, last)
+        if affected is not None:
+            with replacing(affected) as draft, progress_bar() as progress:
+                write_affected(
+                    job, msgspec.convert(definition, Definition).scoring, draft, progress
+                )
         if not (dry_run or yes) and is_interactive(api.as_json):
             planned = _run(job, dry_run=True)
             if not planned.already_finished:

@@ -39,12 +39,14 @@ class BackupState:
     """One board in a backup of all shards. `stack` deletes the unpacked copies.
 
     rewinds: those that had finished when every shard was copied.
+    as_ofs: by shard; None where the backup does not say.
     """
 
     def __init__(self, stack: ExitStack, path: Path, board: str, progress: Progress) -> None:
         shards = _open_shards(stack, path, progress)
         self.ring = ring_name(shards[0][0].ring)
         self.time_ms = min(backup.taken_ms for backup, _ in shards)
+        self.as_ofs = [backup.as_of for backup, _ in shards]
         self._tables = [tables for _, tables in shards]
         boards = [
             Catalog().with_rows(each.rows_in(BOARDS_SPACE)).find(board) for each in self._tables

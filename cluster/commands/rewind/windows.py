@@ -72,7 +72,7 @@ def skipped(board: str, window: str, state: str) -> Skipped:
         return Skipped(window, state, SLIDING_REMEDY)
     where = f"{board} {shlex.quote(window)}"
     remedy = (
-        f"for each affected member, run: tallyring disqualify {where} MEMBER --reason TEXT;"
-        f" then run: tallyring certify {where} --revise"
+        f"for each member that --affected FILE lists, run: tallyring disqualify {where} MEMBER"
+        f" --reason TEXT; then run: tallyring certify {where} --revise"
     )
     return Skipped(window, state if state == "certified" else "closed", remedy)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, complete_backups
+from agent.backups.catalog import Lineage, Part, complete_backups
 from agent.backups.download import download_part
 from agent.backups.upload import Task, Upload
 from agent.errors import StoreError
@@ -49,7 +49,8 @@ class Machine:
         at_ms, reports = self.now_ms - minutes_ago * MINUTE, []
         part = Part("ring", "eu", at_ms, 0, shards, at_ms, agent)
         database = str(self.data / DATABASE)
-        task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1)
+        state = Lineage({1: 1}, {}), {}, 0
+        task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1, *state)
         Upload(task, reports.append).run()
         return [report.taken_ms for report in reports]
 

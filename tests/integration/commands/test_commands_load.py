@@ -93,6 +93,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["tier", "export", "xp", "l", f"--output={tiers}", url],
             ["backup", backup, f"--config={a.config}"],
             ["backups", "list", str(tmp_path)],
+            ["ring", "init", f"--config={c.config}"],
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
             ["final", "show", "laps", DAY, f"--output={final}", url],
             ["final", "verify", final],

@@ -1,6 +1,7 @@
 """`tallyring board rewind` with backup files, against an agent with one shard and with two."""
 
 import asyncio
+import csv
 import json
 import os
 import signal
@@ -102,6 +103,11 @@ async def test_sum_keeps_results_before_and_after_the_interval(game):
     text = await game.cli.says("board", "rewind", "xp", "--from", start, "--to", end, "--dry-run")
     assert text.index("ann: 1000050 -> 50") < text.index(r"b\x1b[2Jot: 500 -> no score")
     assert "new idempotency keys" in text
+    affected = start.with_name("affected.jsonl")
+    await game.rewind("xp", start, "--to", end, "--dry-run", "--affected", affected)
+    rows = [tuple(json.loads(line).values()) for line in affected.read_text().splitlines()]
+    changes = [("ann", 42, 1_000_042), ("b\x1b[2Jot", None, 500), ("banned", 1, 10)]
+    assert sorted(rows) == [(window, "open", *row) for window in ("all", DAY) for row in changes]
     summary = await game.rewind("xp", start, "--to", end)
     assert counts(summary) == {"rewound": 2, "removed": 1, "erased": 1}
     assert [(each["window"], each["reason"]) for each in summary["skipped"]] == [
@@ -126,6 +132,9 @@ async def test_earlier_score_returns_with_its_data_and_in_its_group(game, rule):
     await game.play(rule, {"bob": 950}, "score")
 
     text = await game.cli.says("board", "rewind", rule, "--from", start, "--to", end, "--dry-run")
+    await game.rewind(rule, start, "--dry-run", "--affected", file := start.with_name("now.jsonl"))
+    rows = [tuple(json.loads(line).values())[2:] for line in file.read_text().splitlines()]
+    assert rows == [("ann", 4.2, 900), ("bob", 7, 950), ("bot", None, 900)]
     assert ("2 members may have had a later result" in text) == (rule == "best")
     summary = await game.rewind(rule, start, "--to", end)
     assert summary["windows"][0]["may_lack_results"] == (2 if rule == "best" else 0)
@@ -256,13 +265,19 @@ async def test_closed_window_is_named_and_unchanged(game):
     await game.define("hourly", rule="sum", windows=[{"name": "all"}, {"name": "hour"}])
     await game.play("hourly", {"ann": 42})
     start = await game.backup()
-    await game.play("hourly", {"ann": 1_000})
+    await game.play("hourly", {"ann": 1_000, "=bot": 5})
     end, hour = await game.backup(), "hour:2026-11-30T12"
     await game.advance(minutes=180)
 
-    summary = await game.rewind("hourly", start, "--to", end)
+    affected = start.with_name("affected.csv")
+    summary = await game.rewind("hourly", start, "--to", end, "--affected", affected)
+    rows = csv.DictReader(affected.read_text("utf-8-sig").splitlines())
+    assert [[*row.values()][2:] for row in rows if row["window"] == hour] == [
+        ["'=bot", "", "5"],
+        ["ann", "42", "1042"],
+    ]
     ((window, remedy),) = [(each["window"], each["remedy"]) for each in summary["skipped"]]
     assert window == hour
     assert f"tallyring disqualify hourly {hour} MEMBER" in remedy
     assert f"tallyring certify hourly {hour} --revise" in remedy
-    await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042}}})
+    await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042, "=bot": 5}}})

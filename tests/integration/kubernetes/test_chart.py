@@ -98,6 +98,8 @@ def test_a_changed_setting_restarts_agents_and_readers():
         ("redis: {maxmemory: 1Gi}", "maxmemory", "[mg]b"),
         ("backup: {to: /backups}", "backup", "s3://"),
         ("backup: {every: 2h, keep: 90m}", "backup.keep", "backup.every (2h)"),
+        ("backup: {restore: latest}", "backup.restore", "backup.to"),
+        ("backup: {to: 's3://b', restore: yesterday}", "restore", "latest"),
         ("tls: {mutual: true}", "tls.mutual", "tls.secret"),
         ("split: true", "split", "2 shards"),
         ("settings: {TALLYRING_RING_SHARDS: 4}", "settings.TALLYRING_RING_SHARDS", "other values"),

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import signal
 import ssl
+import time
 from collections import Counter
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -15,9 +16,12 @@ import pytest
 import redis.asyncio as redis
 import yaml
 
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import complete_backups
 from tests.integration.fixtures.local_ring_rig import ask, members
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.regions_rig import at
+from tests.integration.fixtures.s3 import BUCKET, s3_server
 from tests.integration.kubernetes.control_plane import PROGRAMS, control_plane
 from tests.integration.kubernetes.manifests import needs
 from tests.integration.kubernetes.pods import Network, pods_of
@@ -344,6 +348,44 @@ async def test_backup_values_reach_only_the_agents(new_namespace):
     variables = agent.environment(agent.container)
     backup = [variables[f"TALLYRING_BACKUP_{name}"] for name in ("TO", "EVERY", "KEEP")]
     assert backup == ["s3://bucket/tallyring", "15m", "14d"]
+
+
+async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cleanup, tmp_path):
+    network, namespace = Network(), new_namespace("restore")
+    url = cleanup.enter_context(s3_server(tmp_path))  # the pods inherit its loopback settings
+    network.hosts[BUCKET] = BUCKET
+    install(namespace, shards=2, backup={"to": url, "every": "3s"}, settings=SETTINGS)
+    game = Game(namespace)
+    async with game.session:
+        pods = await pods_of(namespace, network, 3)
+        start(cleanup, pods.values())
+        agents = behind("tallyring", pods)
+        await game.set_clocks(agents)
+        await game.succeeds(agents[0], "PUT", BOARD, DEFINITION)
+        await game.write(cycle(agents))
+        written_ms = time.time_ns() // 1_000_000
+
+        def is_backed_up():
+            backups = complete_backups(Bucket(url).objects())
+            return any(each.scheduled_ms > written_ms for each in backups)
+
+        await eventually(is_backed_up, poll_s=POLL_S)
+        for pod in pods.values():
+            pod.stop()
+        shutil.rmtree(namespace.folder / "pods")
+        delete, upgrade = blocks("Restore", "sh")
+        # This control plane has no controller that releases a claim.
+        release = """-p '{"metadata": {"finalizers": null}}'"""
+        namespace.run(f"kubectl get pvc -o name | xargs -I% kubectl patch % {release}")
+        namespace.run(delete)
+        assert namespace.get("pvc") == {}
+        namespace.run(upgrade)
+        pods = await pods_of(namespace, network, 3)
+        start(cleanup, pods.values())
+        agents = behind("tallyring", pods)
+        await game.set_clocks(agents)
+        for pod in agents:
+            await game.shows_totals(pod)
 
 
 def test_generated_files_change_no_running_installation(new_namespace):

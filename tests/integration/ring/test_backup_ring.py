@@ -254,15 +254,16 @@ async def test_what_only_a_removed_agent_had_counts_by_import_or_not_at_all(
         await shown_by(session, ring, ("a", "b"), {"m": 105, "n": 3})
 
 
-async def runbook(ring: LocalRing, heading: str) -> str:
-    """Run the commands below a heading of docs/operations/runbook.md; returns what they printed.
+async def runbook(ring: LocalRing, heading: str, name: str = "runbook") -> str:
+    """Run the commands below a heading of a page in docs/operations; returns what they printed.
 
     The page's eu is agent a here, its us is b and its ap is c.
     """
     names = {"eu": "a", "us": "b", "ap": "c"}
-    (fence,) = fences(sections(page("docs/operations/runbook.md"), 2)[heading])
+    (fence,) = fences(sections(page(f"docs/operations/{name}.md"), 2)[heading])
     assert fence.info == "sh"
     script = fence.body.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
+    script = script.replace("s3://bucket/prefix latest", "eu.backup")
     for theirs, ours in names.items():
         script = script.replace(f"{theirs}.toml", str(ring[ours].config))
         script = script.replace(f"data/{theirs}/", f"{ring[ours].data_dir}/")
@@ -290,7 +291,7 @@ async def test_the_runbooks_commands_do_what_the_page_says(
         await ring.stop("c")
         ring.heal()
         await ring.stop("a")
-        output = await runbook(ring, "Restore")
+        output = await runbook(ring, "Restore", "backups")
         assert "nothing was changed (--dry-run)" in output
         assert "the agent will write as a new incarnation" in output
         await ring.start("a")

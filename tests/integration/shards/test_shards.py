@@ -22,7 +22,7 @@ from tallyring.errors import Unavailable, refusal
 
 from agent.config import load
 from agent.gossip.ring_secret import shard_token
-from agent.region.shard_client import PATH, SHARD
+from agent.region.shard_wire import PATH, SHARD
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli

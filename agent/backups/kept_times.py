@@ -1,0 +1,18 @@
+"""The retention rule of scheduled backups, which `tallyring size` also uses."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+HOUR_MS, DAY_MS = 3_600_000, 86_400_000
+ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS
+
+
+def kept_times(times_ms: Collection[int], now_ms: int, keep_ms: int) -> set[int]:
+    """All recent times, then the first of each hour, then of each day; and always the newest."""
+    first: dict[tuple[int, int], int] = {}
+    for time_ms in sorted(times_ms):
+        if (age_ms := now_ms - time_ms) <= keep_ms:
+            period_ms = 1 if age_ms <= ALL_MS else HOUR_MS if age_ms <= HOURLY_MS else DAY_MS
+            first.setdefault((period_ms, time_ms // period_ms), time_ms)
+    return {*first.values(), max(times_ms)}

@@ -1,0 +1,96 @@
+"""The steps of a restore that `tallyring restore` and an empty agent share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import Scheduled, choose, select
+from agent.backups.erasure_list import ErasureList
+from agent.backups.lineage import History, Restore
+from agent.config import Config
+from agent.entry import rfc3339
+from agent.errors import StoreError
+from agent.shards import ring_name
+from agent.store.archive import Progress
+from agent.store.backup import RESTORE_NOTE, Adopted, adopt
+from agent.store.identity import identity_of
+from agent.store.lock import DATABASE, give, sync_file, sync_folder
+
+
+class RestoreNote(msgspec.Struct, frozen=True):
+    """What a restored agent applies at its next start (agent/startup/restored.py)."""
+
+    restored_ms: int
+    erasures: ErasureList
+
+
+def choose_backup(
+    bucket: Bucket,
+    keys: Collection[str],
+    ring: str,
+    region: str,
+    at_ms: int | None,
+    warn: Callable[[str], object],
+) -> Scheduled:
+    """The backup of a region for a time, or its latest one that is not abandoned.
+
+    Raises:
+        StoreError: there is none, or only another region's restore has abandoned the latest. That
+            restore may have been meant for one agent, so the operator must choose.
+    """
+    backups, history = select(bucket.url, keys, ring, region), History(bucket, keys)
+    newest = choose(bucket.url, backups, at_ms)[region]
+    if (restore := history.abandoned_by(newest)) is None:
+        return newest
+    problem = f"the backup of {rfc3339(newest.taken_ms)} is abandoned: {restore}"
+    if at_ms is not None:
+        warn(f"{problem}; restoring it brings the discarded writes back")
+        return newest
+    kept = history.newest_kept(backups)
+    if kept is None or restore.region != region:
+        earlier = f"{rfc3339(kept.taken_ms)} or " if kept else ""
+        raise StoreError(
+            f"{bucket.url}: {problem}; to discard its writes, restore {earlier}with --region"
+            f" {restore.region}; to keep them, give its time"
+        )
+    warn(f"{problem}; using the backup of {rfc3339(kept.taken_ms)}")
+    return kept
+
+
+def restore_shard(config: Config, file: Path, note: RestoreNote, progress: Progress) -> Adopted:
+    """Make a shard's database from a backup file. The caller holds the folder's lock."""
+    folder = config.agent.data_dir
+    path = folder / RESTORE_NOTE
+    draft, is_new = path.with_suffix(".new"), not path.exists()
+    try:
+        try:  # first, so that the database never starts without it
+            with draft.open("wb") as output:
+                output.write(msgspec.msgpack.encode(note))
+                output.flush()
+                sync_file(output.fileno())
+            give(draft, folder)
+            draft.replace(path)
+            sync_folder(folder)
+        except OSError as error:
+            raise StoreError(f"{path}: cannot be written: {error.strerror}") from error
+        identity_above = partial(identity_of, config, note.restored_ms)
+        return adopt(file, folder / DATABASE, identity_above, progress)
+    except StoreError:
+        with suppress(OSError):
+            draft.unlink(missing_ok=True)
+            if is_new:
+                path.unlink()
+        raise
+
+
+def record_restore(config: Config, restored_ms: int, base_ms: int) -> None:
+    """Record at `backup.to` that this agent went back to a backup. Raises StoreError."""
+    ring = ring_name(config.ring.name)
+    restore = Restore(ring, config.agent.region, restored_ms, base_ms, config.name)
+    Bucket(config.backup.to).write(restore.key, b"")

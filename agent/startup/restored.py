@@ -1,0 +1,116 @@
+"""Restores an empty agent if `backup.restore` says so, and completes any restore before serving."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterator
+from itertools import islice
+from threading import Event
+
+import msgspec
+import structlog
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import complete_backups
+from agent.backups.download import download_part, parse_when
+from agent.backups.erasure_list import ErasureList, download_erasures
+from agent.backups.restoring import RestoreNote, choose_backup, record_restore, restore_shard
+from agent.boards.erasures import Erasures, key_cell, tombstone_cell
+from agent.config import Config
+from agent.crdt.cell import Row
+from agent.entry import rfc3339
+from agent.errors import Indefinite, Refused, StoreError
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+from agent.replica.received import Import
+from agent.shards import ring_name
+from agent.store.archive import Progress
+from agent.store.backup import RESTORE_NOTE, SCHEDULED_FOLDER
+from agent.store.commit_queue import CommitQueue
+
+logger = structlog.get_logger()
+
+BATCH_ROWS = 2_000
+WITHOUT_NAME = 2  # the major of a tombstone: see agent/boards/erasures.py
+
+
+async def restore_empty(config: Config, now_ms: int, tell: Callable[[str], None]) -> None:
+    """Restore the backup that `backup.restore` selects, unless the ring has none yet.
+
+    Raises:
+        StoreError: the store or the backup cannot be used. The agent must not start empty then.
+    """
+    is_cancelled = Event()
+
+    def progress(stage: str, done: int, total: int) -> None:
+        if is_cancelled.is_set():
+            raise StoreError("the agent is stopping")
+        tell(f"restoring a backup: {stage}, {done:,} of {total:,}")
+
+    tell("looking for a backup")
+    try:
+        await asyncio.to_thread(_restore, config, now_ms, progress)
+    finally:
+        is_cancelled.set()
+
+
+def _restore(config: Config, now_ms: int, progress: Progress) -> None:
+    ring, at_ms = ring_name(config.ring.name), parse_when(config.backup.restore)
+    bucket = Bucket(config.backup.to)
+    keys = bucket.objects(ring)
+    regions = [each.region for each in complete_backups(keys)]
+    if not regions and at_ms is None:
+        logger.warning("no_backup_to_restore", url=bucket.url)
+        return
+    region = config.agent.region
+    region = regions[-1] if regions and region not in regions else region
+    backup = choose_backup(
+        bucket, keys, ring, region, at_ms, lambda text: logger.warning("abandoned", detail=text)
+    )
+    if len(backup.parts) != config.ring.shards:
+        raise StoreError(
+            f"{bucket.url}: the backup was taken with ring.shards = {len(backup.parts)}, not"
+            f" {config.ring.shards}"
+        )
+    note = RestoreNote(now_ms, download_erasures(bucket, keys, ring))
+    folder = config.agent.data_dir / SCHEDULED_FOLDER
+    try:
+        download_part(
+            bucket, backup.parts[config.served[0]], folder / "download", progress=progress
+        )
+        if at_ms is not None:
+            record_restore(config, now_ms, backup.scheduled_ms)
+        restore_shard(config, folder / "download", note, progress)
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+    logger.warning("started_from_backup", region=region, taken_at=rfc3339(backup.taken_ms))
+
+
+async def complete_restore(config: Config, queue: CommitQueue) -> None:
+    """Repeat the erasures that a restored database lacks, and record when it was restored.
+
+    Raises:
+        StoreError: that failed, so the agent could serve erased names.
+    """
+    path = config.agent.data_dir / RESTORE_NOTE
+    if not path.exists():
+        return
+    try:
+        note = msgspec.msgpack.decode(await asyncio.to_thread(path.read_bytes), type=RestoreNote)
+        known = queue.state.erased
+        rows = _missing_rows(note.erasures, known)
+        while batch := tuple(islice(rows, BATCH_ROWS)):
+            await queue.submit(Import(batch))
+        await queue.submit(SetCheckpoints({Checkpoint.RESTORED: note.restored_ms}))
+        path.unlink()
+    except (OSError, ValueError, Refused, Indefinite) as error:
+        raise StoreError(f"{path}: cannot complete the restore: {error}") from error
+    logger.info("restore_completed", erasures_repeated=len(queue.state.erased) - len(known))
+
+
+def _missing_rows(erasures: ErasureList, known: Erasures) -> Iterator[Row]:
+    for cell, value in map(key_cell, set(erasures.keys) - known.keys):
+        yield Row(*cell, *value, 0, 0)
+    for id_, erased_ms in erasures.entries():
+        if not known.has(id_):
+            yield Row(*tombstone_cell(id_), WITHOUT_NAME, erased_ms, b"", 0, 0)

@@ -1,0 +1,117 @@
+"""Which backups a restore abandons, given their manifests, and which erasures it repeats."""
+
+from hashlib import sha256
+
+import msgspec
+import pytest
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
+from agent.backups.erasure_list import download_erasures
+from agent.backups.lineage import History, Restore, is_related, restores_in
+from agent.backups.thinning import thin
+from agent.crdt.incarnation import new_incarnation
+
+MINUTE = 60_000
+NOON = 1_750_000_020_000
+EU, US, NEW_EU, NEW_US = 1, 2, 3, 4
+
+
+class Store:
+    """Times are minutes after NOON."""
+
+    def __init__(self, folder):
+        self.bucket = Bucket(str(folder))
+
+    def back_up(self, agent, minute, writes, shards=1, **met):
+        at_ms = NOON + minute * MINUTE
+        lineage = writes and Lineage(writes, {name: NOON + it * MINUTE for name, it in met.items()})
+        for shard in range(shards):
+            part = Part("ring", agent, at_ms, shard, shards, at_ms + 1, agent)
+            self.bucket.write(part.data_key, b"")
+            self.bucket.write(part.manifest_key, msgspec.json.encode(Manifest(1, "", [], lineage)))
+        return part
+
+    def restore(self, agent, minute, base):
+        restore = Restore("ring", agent, NOON + minute * MINUTE, NOON + base * MINUTE, agent)
+        self.bucket.write(restore.key, b"")
+
+    def abandoned(self):
+        keys = self.bucket.objects()
+        history = History(self.bucket, keys)
+        backups = filter(history.abandoned_by, complete_backups(keys))
+        return {(each.region, (each.scheduled_ms - NOON) // MINUTE) for each in backups}
+
+
+@pytest.fixture
+def store(tmp_path):
+    """Both regions have a good backup at 0 and a bad one at 15. At 20, `eu` is restored to 0."""
+    store = Store(tmp_path)
+    for agent in ("eu", "us"):
+        store.back_up(agent, 0, {EU: 1, US: 1})
+        store.back_up(agent, 15, {EU: 1, US: 2})
+    store.restore("eu", 20, 0)
+    return store
+
+
+def test_an_agent_that_was_not_restored_keeps_making_abandoned_backups(store):
+    store.back_up("eu", 21, {EU: 1, US: 1, NEW_EU: 1})
+    store.back_up("us", 30, {EU: 1, US: 3})
+    assert store.abandoned() == {("eu", 15), ("us", 15), ("us", 30)}
+
+
+def test_agents_that_are_restored_together_keep_backups_from_before_they_meet(store):
+    store.back_up("eu", 21, {EU: 1, US: 1, NEW_EU: 1})
+    store.restore("us", 22, 0)
+    store.back_up("us", 23, {EU: 1, US: 1, NEW_US: 1})
+    assert store.abandoned() == {("eu", 15), ("us", 15)}
+
+
+@pytest.mark.parametrize(("agent", "shards"), [("eu", 1), ("us", 1), ("eu", 2)])
+def test_writes_that_a_peer_brings_back_are_not_abandoned(store, agent, shards):
+    store.back_up(agent, 30, {EU: 1, US: 2, NEW_EU: 1}, shards, eu=20)
+    assert store.abandoned() == set()
+
+
+def test_restoring_an_abandoned_backup_swaps_the_histories(store):
+    store.back_up("eu", 21, {EU: 1, US: 1, NEW_EU: 1})
+    store.restore("eu", 25, 15)
+    store.back_up("eu", 26, {EU: 1, US: 2, 5: 1})
+    assert store.abandoned() == {("eu", 21)}
+
+
+def test_manifests_of_older_versions_are_judged_by_time(store):
+    store.back_up("us", 18, None)
+    part = store.back_up("us", 30, None)
+    assert store.abandoned() == {("eu", 15), ("us", 15), ("us", 18)}
+    for minute, expected in ((29, True), (31, False)):
+        lineage = Lineage({new_incarnation(NOON + minute * MINUTE, 0): 1}, {})
+        assert is_related(store.bucket, part, lineage) == expected
+
+
+def test_the_record_of_a_restore_expires_after_the_backups_before_it(store):
+    def records_after_thinning():
+        thin(store.bucket, "ring/eu", NOON + 100 * MINUTE, 30 * MINUTE)
+        return len(restores_in(store.bucket.objects()))
+
+    assert records_after_thinning() == 1
+    store.back_up("eu", 90, {EU: 1})
+    records_after_thinning()
+    assert records_after_thinning() == 0
+
+
+def test_stored_erasures_keep_their_format_and_are_combined(store):
+    def write(agent, key, hash_, time):
+        packed = b"\x83\xa6format\x01\xa4keys\x91\xc4\x10%b\xaatombstones\xc4\x18%b%b" % (
+            key * 16,
+            hash_ * 16,
+            time.to_bytes(8),
+        )
+        store.bucket.write(f"ring/{agent}/erasures/{agent}", sha256(packed).digest() + packed)
+
+    write("ap", b"k", b"b", 9)
+    write("eu", b"j", b"a", 7)
+    write("us", b"k", b"b", 8)
+    erasures = download_erasures(store.bucket, store.bucket.objects(), "ring")
+    assert erasures.keys == (b"j" * 16, b"k" * 16)
+    assert [*erasures.entries()] == [(b"a" * 16, 7), (b"b" * 16, 8)]
