@@ -156,6 +156,18 @@ def test_files_and_commands_are_there() -> None:
         assert "--config" in CliRunner().invoke(main, [name, "--help"]).output
 
 
+def test_the_reader_unit_has_a_valid_command_and_the_agents_sandbox():
+    agent, reader = (page(f"deploy/tallyring{name}.service") for name in ("", "-reader"))
+    name, *options = re.findall(r"ExecStart=\S+ (.*)", reader)[0].split()
+    command = main.get_command(None, name)
+    assert command.make_context(name, options).params["config_file"].name == "agent.toml"
+    sandbox = re.compile(r"^(?:Protect|Private|Restrict|NoNew|Capability).*", re.MULTILINE)
+    assert sandbox.findall(reader) == sandbox.findall(agent) != []
+    (credentials,) = re.findall(r"^EnvironmentFile=-(.*)", agent, re.MULTILINE)
+    assert credentials in page("docs/operations/backups.md")
+    assert credentials not in reader
+
+
 def test_the_page_shows_configurations_that_an_agent_takes() -> None:
     first, redis = (f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "toml")
     documented = tomllib.loads(first)

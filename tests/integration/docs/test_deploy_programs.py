@@ -24,6 +24,7 @@ CHECKS = {
     "alerts.yml": "promtool test rules {deploy}/alerts_test.yml",
     "kubernetes": "kubectl kustomize {folder}",
     "tallyring.service": "systemd-analyze verify {folder}/tallyring.service",
+    "tallyring-reader.service": "systemd-analyze verify {folder}/tallyring-reader.service",
     "nginx.conf": "nginx -t -e {folder}/error.log -c {folder}/nginx.conf",
     "Caddyfile": "caddy validate --adapter caddyfile --config {deploy}/Caddyfile",
 }
@@ -42,10 +43,11 @@ def prepare(folder: Path) -> None:
     region = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
     shutil.copytree(DEPLOY / "kubernetes", folder / "tallyring/deploy/kubernetes")
     (folder / "kustomization.yaml").write_text(region)
-    unit = (DEPLOY / "tallyring.service").read_text()
-    assert "/opt/tallyring/bin/tallyring " in unit
-    unit = unit.replace("/opt/tallyring/bin/tallyring ", f"{sys.executable} ")
-    (folder / "tallyring.service").write_text(unit)
+    for file in DEPLOY.glob("*.service"):
+        unit = file.read_text()
+        assert "/opt/tallyring/bin/tallyring " in unit
+        unit = unit.replace("/opt/tallyring/bin/tallyring ", f"{sys.executable} ")
+        (folder / file.name).write_text(unit)
     site = (DEPLOY / "nginx.conf").read_text().replace("/etc/ssl/", f"{folder}/")
     user = "user root root;" if os.geteuid() == 0 else ""
     whole = f"{user} pid {folder}/pid; events {{}} http {{\n{site}}}\n"
@@ -70,7 +72,7 @@ def test_the_program_accepts_the_file(name: str, tmp_path: Path) -> None:
     if line[0] == "nginx":
         certify(tmp_path)
     output = run(line, HOME=str(tmp_path))
-    complaints = ("warn", "tallyring.service:")  # systemd ignores what it does not know
+    complaints = ("warn", ".service:")  # systemd ignores what it does not know
     assert not any(word in output.lower() for word in complaints), output
     if name == "kubernetes":
         assert "TALLYRING_AGENT_REGION: us" in output
