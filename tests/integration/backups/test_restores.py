@@ -17,6 +17,7 @@ from agent.entry import rfc3339
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.backups.test_backup_rings import ALARM
+from tests.integration.fixtures.backups import has_all_writes
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
@@ -45,12 +46,17 @@ class Site:
         stored = complete_backups(Bucket(str(self.store)).objects())
         return [each for each in stored if each.region == region and each.taken_ms > after_ms]
 
-    async def next_backup(self, region):
+    async def next_backup(self, region, *, is_complete=True):
         """The first one that is scheduled after now."""
         now_ms = time.time_ns() // 1_000_000
 
         def later():
-            return [each for each in self.backups(region) if each.scheduled_ms > now_ms]
+            return [
+                each
+                for each in self.backups(region)
+                if each.scheduled_ms > now_ms
+                and has_all_writes(self.store, each.parts) == is_complete
+            ]
 
         await eventually(later, poll_s=0.1)
         return later()[0]
@@ -267,7 +273,7 @@ async def test_a_rewind_rejects_a_backup_from_a_partition(shards, source, tmp_pa
             if source == "file":
                 await Cli().says("backup", tmp_path / name, "--config", ring["eu"].config)
                 return tmp_path / name, tmp_path / name
-            backup = await site.next_backup("eu")
+            backup = await site.next_backup("eu", is_complete=name != "during")
             return rfc3339(backup.taken_ms), rfc3339(backup.scheduled_ms)
 
         async def rewind(start, end, *options):

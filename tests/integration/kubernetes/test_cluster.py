@@ -17,7 +17,8 @@ import redis.asyncio as redis
 import yaml
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import complete_backups
+from agent.backups.catalog import complete_backups, finished_parts
+from tests.integration.fixtures.backups import has_all_writes
 from tests.integration.fixtures.local_ring_rig import ask, members
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.regions_rig import at
@@ -366,8 +367,14 @@ async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cle
         written_ms = time.time_ns() // 1_000_000
 
         def is_backed_up():
-            backups = complete_backups(Bucket(url).objects())
-            return any(each.scheduled_ms > written_ms for each in backups)
+            """By both replicas, because either one's parts can form the latest backup."""
+            keys = Bucket(url).objects()
+            later = [part for part in finished_parts(keys) if part.scheduled_ms > written_ms]
+            copies = {(part.agent, part.shard) for part in later if has_all_writes(url, [part])}
+            return len(copies) == 2 * 2 and all(
+                part in later and has_all_writes(url, [part])
+                for part in complete_backups(keys)[-1].parts
+            )
 
         await eventually(is_backed_up, poll_s=POLL_S)
         for pod in pods.values():

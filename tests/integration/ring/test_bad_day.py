@@ -14,6 +14,7 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups, read_manifest
 from agent.entry import rfc3339
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.backups import has_all_writes
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import all_met
@@ -35,7 +36,9 @@ async def next_backups(regions, url):
 
     async def finished():
         for each in complete_backups(await asyncio.to_thread(Bucket(url).objects)):
-            if each.scheduled_ms > now_ms:
+            if each.scheduled_ms > now_ms and await asyncio.to_thread(
+                has_all_writes, url, each.parts
+            ):
                 by_time[each.scheduled_ms][each.region] = each
         return next((each for each in by_time.values() if len(each) == len(REGIONS)), None)
 
