@@ -170,6 +170,7 @@ def assemble(
             certifier.supply,
             board_now_ms,
             finals.unreachable,
+            certifier.late.counts,
         ),
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
@@ -179,6 +180,7 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
+    certifier.previews.has_seated = services.leagues.has_seated
     peers.region_alarms = lambda: list(region_alarms(services).values())
     listeners += [
         gossip.committed,

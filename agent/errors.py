@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 AnyError = TypeVar("AnyError", bound=BaseException)
 _SOCKET_ADDRESS = re.compile(r"\('([^']+)', (\d+)(?:, \d+, \d+)?\)")
@@ -139,12 +139,14 @@ class NotRanked(NotFound):
     """404: the member is not on the board.
 
     previous: its rank in the window before, where that was asked for.
+    waiting: in a league, whether it has a score and is waiting for a seat.
     """
 
     def __init__(self, detail: str, total: int) -> None:
         super().__init__("not_ranked", detail)
         self.total = total
         self.previous: Any = UNSET
+        self.waiting: bool | UnsetType = UNSET
 
 
 class MethodNotAllowed(Refused):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from fractions import Fraction
 from typing import Any, NamedTuple
 
 Document = Mapping[str, Any]
@@ -15,11 +16,27 @@ class Seated(NamedTuple):
     member: str
     division: str
     score: float
+    vacant_seats: int = 0
 
     @property
     def tier(self) -> str:
         """The tier of its division."""
         return self.division.rpartition("/")[0]
+
+
+def _tier_of(league: Document, row: Seated) -> Document:
+    tier: Document = next((each for each in league["tiers"] if each["name"] == row.tier), {})
+    return tier
+
+
+def overfull_divisions(league: Document, rows: Iterable[Seated]) -> list[str]:
+    """The divisions with more seats than their size, and those in a tier that is not divided."""
+    problems = []
+    for row, count in Counter(row._replace(member="", score=0) for row in rows).items():
+        size, seats = _tier_of(league, row).get("size", league["size"]), count + row.vacant_seats
+        if row.division != f"{row.tier}/all" if size == "all" else seats > size:
+            problems.append(f"{row.division} has {seats} seats, but the size {size}")
+    return problems
 
 
 def expected_moves(
@@ -31,10 +48,11 @@ def expected_moves(
         divisions[row.division].append(row)
     moves: dict[str, str | None] = {}
     for division in divisions.values():
-        (tier,) = (each for each in league["tiers"] if each["name"] == division[0].tier)
-        filled, size = min(len(division), league["size"]), league["size"]
-        up = tier.get("promote", 0) and max(1, tier["promote"] * filled // size)
-        safe = len(division) - tier.get("relegate", 0) * filled // size
+        tier, seats = _tier_of(league, division[0]), len(division) + division[0].vacant_seats
+        size = tier.get("size", league["size"])
+        share = 1 if size == "all" else min(1, Fraction(seats, size))
+        up = tier.get("promote", 0) and max(1, int(tier["promote"] * share))
+        safe = max(up, size == "all", seats - int(tier.get("relegate", 0) * share))
         for place, row in enumerate(division):
             ahead = [other.score for other in division].index(row.score) if shared else place
             least = league.get("min_score", row.score)
@@ -63,12 +81,11 @@ class ExpectedLeague:
     def seat_problems(self, rows: Iterable[Seated]) -> list[str]:
         """What is wrong with the seats of the next window."""
         rows = list(rows)
-        sizes = Counter(row.division for row in rows)
         return [
             f"{row.member} is seated in {row.tier or 'no tier'}, not in {self.tier(row.member)}"
             for row in rows
             if row.tier != self.tier(row.member)
-        ] + [f"{name} has {n} members" for name, n in sizes.items() if n > self._league["size"]]
+        ] + overfull_divisions(self._league, rows)
 
     def certify(self, rows: Iterable[Seated]) -> dict[str, str | None]:
         """Apply the current version of a window's final standings; returns the moves."""

@@ -24,7 +24,7 @@ EARLIER_TROPHIES = (200, 1_500)  # won per earlier day, so that the all-time ran
 BANDS = ({"name": "gold", "top": 3}, {"name": "silver", "top_percent": 25})
 TIERS = (
     {"name": "minor", "promote": 3},
-    {"name": "major", "relegate": 3, "bands": [{"name": "champion", "top": 1}]},
+    {"name": "major", "relegate": 3, "bands": [{"name": "champion", "top": 1}], "size": "all"},
 )
 GROUPINGS = ({"name": "country"}, {"name": "league", "size": 6, "tiers": TIERS})
 POLL_S, SEATING_S = 0.25, 30.0

@@ -291,6 +291,12 @@ class Bans(BanIndex):
         """Whether a member is banned in a scope, or in one that contains it."""
         return self._members > 0 and super().hides(member, scope)
 
+    def hidden_until(self, member: bytes, scope: str) -> int | None:
+        """When the last ban that hides a member in a scope expires; None without such an end."""
+        scopes = self._scopes(member)
+        ends = [scopes[each] for each in scopes_over(scope) if each in scopes]
+        return max(ends) if ends and all(0 < end_ms < FOREVER_MS for end_ms in ends) else None
+
     def hidden(self, scope: str) -> list[bytes]:
         """All members that are hidden in a scope. This reads all bans."""
         over = scopes_over(scope)

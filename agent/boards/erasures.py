@@ -23,15 +23,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from hashlib import blake2b
-from itertools import islice
+from itertools import count, islice
 from typing import NamedTuple
 
 from agent.boards.buckets import BucketMap, Buckets
 from agent.boards.possible import ASIDE, aside_in
+from agent.config import SHARDS
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
 from agent.crdt.space import ERASED_SPACE, PROFILES_SPACE, is_own
 from agent.entry import ERASED_ACTOR
+from agent.shards import shard_of
 
 HASH_BYTES = 16
 KEY_BYTES = 16
@@ -69,6 +71,13 @@ def key_cell(key: bytes) -> tuple[Key, Value]:
 def id_of(name: bytes, key: bytes) -> bytes:
     """The id of a name's tombstone under a key."""
     return blake2b(name, digest_size=HASH_BYTES, key=key).digest()
+
+
+def seat_pseudonym(name: bytes) -> bytes:
+    """The member that keeps an erased member's seat. It stays in the same shard after any split."""
+    prefix, shard = pseudonym(name), shard_of(name, SHARDS[-1])
+    names = (b"%s-%d" % (prefix, number) for number in count())
+    return next(each for each in names if shard_of(each, SHARDS[-1]) == shard)
 
 
 def pseudonym(name: bytes) -> bytes:

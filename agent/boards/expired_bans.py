@@ -1,8 +1,8 @@
 """Decides whether an expired ban keeps a member out of a revision. Pure.
 
-A ban that was active between a window's close and its certification has decided the member's
-result. If it then merely expires, the decision holds. Only an operator reverses it: by lifting the
-ban in time, or by reinstating the member in that window.
+A ban that was active between a window's close and its first certification has decided the
+member's result. If it then merely expires, the decision holds. Only an operator reverses it: by
+lifting the ban in time, or by reinstating the member in that window.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from agent.boards.bans import (
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals import Final
 from agent.crdt.cell import Value
+from agent.limits import CLOCK_OFF_MS
 
 _MARK = BY_ITSELF.encode()
 
@@ -29,20 +30,16 @@ _MARK = BY_ITSELF.encode()
 def expired_ban(
     slots: Sequence[tuple[bytes, Value]], placed: BoardWindow, final: Final
 ) -> Ban | None:
-    """The ban that keeps a member out if the current list has no row for it.
+    """The ban that keeps a member out if no list has a row for it.
 
     Args:
         slots: the member's intact cells in the space of bans.
     """
-    if (current := final.in_force) is None or not any(_MARK in value[2] for _, value in slots):
+    if not final.certificates or not any(_MARK in value[2] for _, value in slots):
         return None
     in_window = dict(slots).get(ban_key(b"", placed.scope)[2])
-    # The latest of the agents' times: the ban's own time is by the clock of one of them.
-    certified_ms = max(
-        at_ms
-        for (version, _), (at_ms, _) in final.certificates.items()
-        if version == current.version
-    )
+    # The ban's time may be by another agent's clock.
+    certified_ms = min(at_ms for at_ms, _ in final.certificates.values()) + CLOCK_OFF_MS
     for scope in (placed.board.name, EVERYWHERE):
         for since_ms, ban in _expired(history_of(slots, scope)):
             was_active = since_ms <= certified_ms and (ban.until_ms or 0) > placed.closes_ms

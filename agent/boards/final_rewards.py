@@ -6,7 +6,7 @@ the board. Ranks within groups and the band of each row are derived from them an
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
 import msgpack
@@ -28,6 +28,8 @@ class GroupPlace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     rank, total: within the group.
     band: present if the grouping has bands; null if none applies.
     tier, move: present in a league. `move` is null if the member stays in its tier.
+    vacant_seats: present if members of its division have no row, such as banned ones. Moves are
+        decided as if they had finished last.
     """
 
     group: str
@@ -36,6 +38,7 @@ class GroupPlace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     band: str | UnsetType | None = UNSET
     tier: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
+    vacant_seats: int | UnsetType = UNSET
 
 
 def group_of(text: str) -> Group:
@@ -67,25 +70,37 @@ class Rewards(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The rules of a grouping with tiers."""
         return self.leagues.get(grouping) if self.leagues else None
 
-    def place(self, group: Group, rank: int, total: int, score: int) -> GroupPlace:
-        """The band, tier and move of a rank and a stored score in a group of `total` members."""
-        league = self.league(group[0])
+    def seats_in(self, groups: Mapping[str, str] | None) -> list[Group]:
+        """Those of a member's groups that are divisions of a league."""
+        return [group for group in (groups or {}).items() if self.league(group[0])]
+
+    def place(
+        self, group: Group, rank: int, total: int, score: int, vacant: Mapping[str, int] | None
+    ) -> GroupPlace:
+        """The band, tier and move of a row, given its stored score and its `vacant_seats`."""
+        league, bands = self.league(group[0]), self.groups.get(group[0], ())
         shown = score / 10**league.decimals if league and league.decimals else score
-        return place_in(group, self.groups.get(group[0], ()), league, rank, total, shown)
+        return place_in(group, bands, league, rank, total, shown, (vacant or {}).get(group[0], 0))
 
 
 def place_in(
-    group: Group, bands: Sequence[Band], league: League | None, rank: int, total: int, score: float
+    group: Group,
+    bands: Sequence[Band],
+    league: League | None,
+    rank: int,
+    total: int,
+    score: float,
+    vacant_seats: int,
 ) -> GroupPlace:
     """The place of a live or certified row, given its grouping's bands and its displayed score."""
     name: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
     if league is not None:
         name = tier_of_division(group[1])
-        tier, move = league.tier(name), league.move(name, rank, total, score)
+        tier, move = league.tier(name), league.move(group[1], rank, total + vacant_seats, score)
         bands = (tier and tier.bands) or bands
     band = band_of(bands, rank, total) if bands else UNSET
-    return GroupPlace(":".join(group), rank, total, band, name, move)
+    return GroupPlace(":".join(group), rank, total, band, name, move, vacant_seats or UNSET)
 
 
 class GroupRanks:

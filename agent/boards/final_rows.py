@@ -9,9 +9,9 @@ removed from a row without changing the hash, and anyone who has the rows can ch
     hash              sha256("tallyring final 1" + space + all rows' digests)
 
 On a board with bands or groups, `sha256(Rewards.packed())` precedes the rows' digests, and a row
-with groups adds the map of its groups as a fifth element. A list that was certified on a sharded
-ring has *parts*, each hashed like that, and its hash is `hash_of_shards` over them. It has a single
-part, unless it was converted from per-shard standings.
+with groups adds the map of its groups as a fifth element, and any `vacant_seats` as a sixth. A list
+that was certified on a sharded ring has *parts*, each hashed like that, and its hash is
+`hash_of_shards` over them. It has a single part, unless it was converted from per-shard standings.
 
 A chunk is a list of rows. The first one is a map that also holds the `ListHeader`, unless that is
 empty.
@@ -39,7 +39,7 @@ if TYPE_CHECKING:  # the rules, which a command that verifies a file does withou
 
 CHUNK_ROWS = 1_000
 _ARRAY_16 = b"\xdc"  # in MessagePack, an array whose length follows in two bytes
-CHUNK_BYTES_MAX = 2**20  # unpacked: a row with the longest name and four groups has under 900 bytes
+CHUNK_BYTES_MAX = 2**20  # unpacked: a row with the longest name and four groups has under 1 KB
 SALT_BYTES = 16
 SUM_MODULUS = 2**256  # of the sum over the digests of live standings
 HASH_BYTES = 32
@@ -54,6 +54,9 @@ Order: TypeAlias = tuple[str, bool, int, int, int]
 
 Ranked: TypeAlias = tuple[int, int, bytes, int, bytes | None]
 """A member's sort key (score, tie-break and name), the time of its score and its packed groups."""
+
+NO_SCORE_MS = 2**63 - 1
+"""As the time in a `Ranked`, marks a member that has a seat in a league but no score."""
 
 
 class ListPart(NamedTuple):
@@ -90,6 +93,7 @@ class FinalRow(NamedTuple):
     proof: the salt of its name; the member's digest itself once it was erased.
     groups: its value in each grouping, sorted by name; None if it has none. An erasure keeps them.
     part: only in a converted list, whose hash covers the rank in the part instead of `rank`.
+    vacant_seats: by league, how many members of its division have no row; None if there are none.
     """
 
     rank: int
@@ -99,6 +103,7 @@ class FinalRow(NamedTuple):
     proof: bytes
     groups: dict[str, str] | None = None
     part: PartPlace | None = None
+    vacant_seats: dict[str, int] | None = None
 
     @property
     def member_digest(self) -> bytes:
@@ -109,8 +114,10 @@ class FinalRow(NamedTuple):
     def digest(self) -> bytes:
         """The digest of the row."""
         rank = self.rank if self.part is None else self.part.rank
-        fields = [rank, self.score, self.reached_ms, self.member_digest]
-        return sha256(_pack([*fields, self.groups] if self.groups else fields)).digest()
+        fields: list[object] = [rank, self.score, self.reached_ms, self.member_digest]
+        if self.groups:
+            fields += (self.groups, self.vacant_seats) if self.vacant_seats else (self.groups,)
+        return sha256(_pack(fields)).digest()
 
     def erased(self) -> FinalRow:
         """The row without its name."""
@@ -223,8 +230,10 @@ class ListHash:
 
 def pack_chunk(rows: Iterable[FinalRow], header: ListHeader = NO_HEADER) -> bytes:
     """The bytes under which rows are stored and sent. Only the first chunk takes a header."""
-    # Older versions read five elements, or six with groups.
-    content: object = [row if row.part else row[:6] if row.groups else row[:5] for row in rows]
+    # Older versions read only the elements that they know.
+    content: object = [
+        row[: 8 if row.vacant_seats else 7 if row.part else 6 if row.groups else 5] for row in rows
+    ]
     if header != NO_HEADER:
         content = {**header._asdict(), "rows": content}
     return zstandard.ZstdCompressor(level=3, write_checksum=True).compress(_pack(content))

@@ -93,6 +93,7 @@ class Override(NamedTuple):
 
     known: the beginnings of the hashes that were certified when it began, in hexadecimal. None if
         an older version wrote it.
+    current_rules: whether the board's bands and groupings replace the certified ones.
     """
 
     version: int
@@ -101,6 +102,7 @@ class Override(NamedTuple):
     reason: str
     by: str
     known: str | None = None
+    current_rules: bool = False
 
 
 class Certificate(NamedTuple):
@@ -188,13 +190,17 @@ def vote_in(mark: bytes) -> Certificate | None:
     return _certificate_in(0, content)
 
 
-def override_body(without: Iterable[str], reason: str, by: str, known: str | None) -> bytes:
+def override_body(
+    without: Iterable[str], reason: str, by: str, known: str | None, current_rules: bool = False
+) -> bytes:
     """The body of an override's cell. Older versions read per-shard versions from the empty list.
 
     Raises:
         Malformed: it is too long.
     """
-    fields = [sorted(without), reason, by, *([] if known is None else [[], known])]
+    fields: list[object] = [sorted(without), reason, by]
+    if known is not None:
+        fields += [[], known, True] if current_rules else [[], known]
     return body.pack(fields, "without and reason", BODY_BYTES_MAX)
 
 
@@ -235,7 +241,7 @@ class Final:
                     known = next((each for each in more if isinstance(each, str)), None)
                     names = tuple(map(str, without))
                     self.overrides[version, name] = Override(
-                        version, minor, names, reason, by, known
+                        version, minor, names, reason, by, known, True in more[2:]
                     )
         elif name.startswith(OMITTED):
             self.omissions.add((version, name.removeprefix(OMITTED)))
@@ -248,6 +254,11 @@ class Final:
     def override(self) -> Override | None:
         """The override of the newest version; of several at once the greatest."""
         return max(self.overrides.values(), default=None)
+
+    @property
+    def current_rules(self) -> bool:
+        """Whether the newest version takes its bands and groupings from the board."""
+        return self.override is not None and self.override.current_rules
 
     @property
     def version(self) -> int:
@@ -529,7 +540,7 @@ def shared_series(catalog: Catalog) -> set[bytes]:
     }
 
 
-def content_digest(
+def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     version: int,
     required: Iterable[str],
     encoding: ScoreEncoding,
@@ -539,6 +550,7 @@ def content_digest(
     rewards: Rewards | None = None,
     *,
     is_sharded: bool = False,
+    base: tuple[bytes, bool] | None = None,
 ) -> bytes:
     """The digest that an agent says of its standings: 32 bytes.
 
@@ -548,6 +560,7 @@ def content_digest(
         hidden: the sum of the digests of those that are banned on the board (bans.py).
         total: the sum of the standings' digests (final_rows.py).
         is_sharded: the same rows then have another hash than before the first split.
+        base: of a revision, the hash of the list that it replaces, and its `current_rules`.
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
@@ -555,6 +568,10 @@ def content_digest(
         fields.append(rewards.packed())
     if is_sharded:
         fields.append(True)
+    if base is not None:
+        fields.append(base)
+    elif hidden and rewards is not None and rewards.leagues:
+        fields.append(())  # older versions record no vacant seats, and must not agree
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()
 
 

@@ -10,15 +10,14 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.boards.bands import Bands, checked_bands
-from agent.boards.tiers import Tiers, checked_tiers
+from agent.boards.tiers import Tiers, check_size, checked_tiers
 from agent.crdt.cell import Value
 from agent.crdt.group import is_division
 from agent.crdt.slot import Kind, slot_of_name
 from agent.entry import Number, Whole
-from agent.errors import Malformed, OutOfRange
+from agent.errors import Malformed
 from agent.limits import GROUP_BYTES_MAX, GROUPINGS_MAX
 
-DIVISION_SIZE_MIN, DIVISION_SIZE_MAX = 2, 100_000
 GROUPING_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 DIVISION_BYTES_MAX = GROUP_BYTES_MAX + 40  # a tier, an incarnation and a number
 
@@ -58,6 +57,11 @@ class Grouping(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
             detail = f"{self.name!r} has no tier {name[:40]!r}"
             raise Malformed(detail, field=field, hint=f"its tiers: {names}")
 
+    def size_of(self, tier: str) -> Whole | None:
+        """The size of a tier's divisions; None if the tier is not divided."""
+        size = next((each.size for each in self.tiers or () if each.name == tier), None)
+        return None if size == "all" else size or self.size
+
     @property
     def slot(self) -> bytes:
         """The slot of the cell whose body is a member's group."""
@@ -89,11 +93,8 @@ def checked_groupings(groupings: Sequence[Grouping] | None) -> tuple[Grouping, .
             )
         if name in checked:
             raise Malformed(f"{field}.name: {name!r} is listed twice")
-        if size is not None and not DIVISION_SIZE_MIN <= size <= DIVISION_SIZE_MAX:
-            raise OutOfRange(
-                "out_of_range",
-                f"{field}.size: expected {DIVISION_SIZE_MIN} to {DIVISION_SIZE_MAX}, got {size}",
-            )
+        if size is not None:
+            check_size(size, field)
         if grouping.lock and size is not None:
             raise Malformed(
                 f"{field}.lock: cannot be combined with size; the first seat already stays"

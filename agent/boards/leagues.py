@@ -10,7 +10,7 @@ from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import Window
 from agent.crdt import hybrid_clock, tier
 from agent.crdt.cell import Key, Value
-from agent.crdt.group import tier_of_division
+from agent.crdt.group import is_provisional, is_undivided, tier_of_division
 from agent.errors import Malformed
 
 
@@ -48,15 +48,22 @@ class BoardLeague(NamedTuple):
         defined_ms = hybrid_clock.ms_of(max(value[1] for value in self.board.cells.values()))
         return self.board.version == 1 and window.start_ms <= defined_ms < window.end_ms
 
-    def due_tier(self, window: Window, cell: Value | None, seat: Value | None) -> str | None:
-        """The tier in which a member needs a new seat; None if its seat is right."""
+    def due_tier(
+        self, window: Window, cell: Value | None, seat: Value | None, *, is_certified: bool = False
+    ) -> str | None:
+        """The tier in which a member needs a new seat; None if its seat is right, or must stay."""
         if seat is None:
             return self.tier_in(cell)
-        seated = tier_of_division(seat[2].decode(errors="replace"))
+        if is_certified and not is_provisional(seat):
+            return None
+        division = seat[2].decode(errors="replace")
+        due = seated = tier_of_division(division)
         if cell is None:  # seated before the grouping had tiers, or its cell is on its way
-            return None if seated in self.names else self.names[0]
-        is_decided_later = cell[0] > window.start_ms
-        return None if is_decided_later or seated == self.tier_in(cell) else self.tier_in(cell)
+            due = seated if seated in self.names else self.names[0]
+        elif cell[0] <= window.start_ms:  # otherwise it was decided later
+            due = self.tier_in(cell)
+        has_its_form = is_undivided(division) == (self.grouping.size_of(due) is None)
+        return None if due == seated and (has_its_form or due not in self.names) else due
 
 
 def leagues_of(board: Board) -> list[BoardLeague]:

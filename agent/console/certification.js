@@ -28,8 +28,9 @@ async function loadPreview(view, options) {
 // The preview is loaded again whenever `stamp` changes.
 export function Certification({ view, isFinal, isPending, stamp, changed }) {
   const [without, setWithout] = useState([]);
-  const options = { without, revise: isFinal };
-  const { data: preview, problem, reload } = usePolled(() => loadPreview(view, options), EVERY_MS, `${stamp} ${without}`);
+  const [currentRules, setCurrentRules] = useState(false);
+  const options = { without, revise: isFinal, current_rules: currentRules };
+  const { data: preview, problem, reload } = usePolled(() => loadPreview(view, options), EVERY_MS, `${stamp} ${without} ${currentRules}`);
   const agents = useRef([]); // stay visible while the next preview loads
   if (preview) agents.current = preview.agents;
   const start = useChange(async (reason) => {
@@ -54,6 +55,8 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
         ${agent} in region ${region}
         ${contact && contact !== "ok" && html` <span class="tag warning">${contact}</span>`}</label>`)}
     </fieldset>`}
+    ${isFinal && html`<label><input type="checkbox" checked=${currentRules} onInput=${() => setCurrentRules(!currentRules)} />
+      Apply the board's current bands and groupings</label>`}
     ${!preview && !problem && html`<p aria-busy="true">Preparing the preview…</p>`}
     ${preview?.refuses && html`<p role="status">${refusal}</p>`}
     ${preview?.refuses === null && html`
@@ -83,7 +86,7 @@ function Changes({ changes, noun, reinstate }) {
     [noun, (row) => html`<${PlayerLink} name=${row.member} />`, "name"],
     ["change", (row) => row.change],
     ["before", (row) => html`<${Result} result=${row.before} />`, "detail"],
-    ["after", (row) => html`<${Result} result=${row.after} />`, "detail"],
+    ["after", (row) => (row.banned_until ? "not listed, because of a temporary ban" : html`<${Result} result=${row.after} />`), "detail"],
   ];
   return html`
     <p role="status"><strong>${capitalized(noun)}s: ${number(enters)} entering, ${number(leaves)} leaving,

@@ -1,4 +1,4 @@
-// Leagues: the sizes of a league's tiers in one window, and a member's tier in each league.
+// Leagues: the divisions and moves of a league's tiers in one window, and a member's tier in each league.
 import { get, pathOf, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { ProblemBox, Table } from "./parts.js";
@@ -13,17 +13,19 @@ const SOURCES = { result: "a certified result", administrator: "an administrator
 export const leaguesOf = ({ groups = [] }) => groups.filter((grouping) => grouping.tiers);
 
 async function loadTiers(board, league, window) {
-  const tiers = league.tiers.map((tier) => ({ ...tier, members: 0, divisions: 0 })).reverse();
+  const tiers = league.tiers.map(({ name, size = league.size }) => ({ name, size, members: 0, divisions: 0, up: 0, down: 0 })).reverse();
   let page;
   for (let count = 0; count < PAGES_MAX && page?.next !== null; count += 1) {
     const query = new URLSearchParams({ window: page?.window ?? window, limit: PAGE, ...(page && { cursor: page.next }) });
     page = await get(`${pathOf("boards", board, "groups", league.name)}?${query}`);
-    for (const { group, size, tier: name } of page.groups) {
+    for (const { group, size, tier: name, up, down } of page.groups) {
       const tier = tiers.find((its) => its.name === name);
       if (!tier) continue; // removed from the definition
       tier.first ??= group;
       tier.members += size;
       tier.divisions += 1;
+      tier.up += up;
+      tier.down += down;
     }
   }
   return { tiers, window: page.window, isTruncated: page.next !== null };
@@ -42,13 +44,14 @@ export function Tiers({ view: { board, definition, window: selected, noun }, lea
     ["tier", tier, "name"],
     [`${noun}s`, (row) => number(row.members), "number"],
     ["divisions", (row) => number(row.divisions), "number"],
-    ["promotes", (row) => number(row.promote ?? 0), "number optional"],
-    ["relegates", (row) => number(row.relegate ?? 0), "number optional"],
+    ["size", (row) => (row.size === "all" ? "all" : number(row.size)), "number optional"],
+    ["going up", (row) => number(row.up), "number"],
+    ["going down", (row) => number(row.down), "number"],
   ];
   return html`
     <${ProblemBox} problem=${problem} />
     <${Table} columns=${columns} rows=${data.tiers} keyOf=${(row) => row.name} />
-    <p class="note">Seated ${noun}s in ${windowWords(data.window)}. A full division has ${number(league.size)}.
+    <p class="note">Seated ${noun}s in ${windowWords(data.window)}. Moves are totals over all divisions; ties and a minimum score can change them.
       ${data.isTruncated && ` Only the first ${number(PAGE * PAGES_MAX)} divisions were counted.`}</p>`;
 }
 

@@ -111,8 +111,10 @@ function bandWords({ name, ...bounds }) {
   return `${name} (${bound.split("_")[0]} ${number(amount)}${bound.endsWith("percent") ? "%" : ""})`;
 }
 
+const tierWords = ({ name, size }) => (size ? `${name} (${size === "all" ? "one table" : number(size)})` : name);
+
 function groupingWords({ name, size, tiers }) {
-  const inTiers = tiers ? ` in tiers ${tiers.map((tier) => tier.name).join(", ")}` : "";
+  const inTiers = tiers ? ` in tiers ${tiers.map(tierWords).join(", ")}` : "";
   return size ? `${name} (divisions of ${number(size)}${inTiers})` : name;
 }
 

@@ -12,10 +12,13 @@ An empty group means that the member has left. An imported group has the earlies
 and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
 A locked group has the latest possible time, and a minor that falls with the time of its write.
 Once the lock is off, later groups have that major too, and a higher minor that rises with time. A
-seat that replaces another has a positive major, which counts the replacements.
+seat that replaces another has a positive major, which counts the replacements. A seat that is given
+after its window was certified is *provisional*: it has the least major, so it loses to all others,
+and its minor counts the replacements.
 
 Only its own incarnation fills a division, whose name contains that incarnation. Divisions
-therefore never exceed their size, without any coordination. The encodings are frozen.
+therefore never exceed their size, without any coordination. A tier that is not divided has the one
+group TIER/all. The encodings are frozen.
 """
 
 from __future__ import annotations
@@ -34,7 +37,9 @@ DIVISIONS_MEMBER = SKETCH_MEMBER
 """The pseudo-member of the open divisions, which is not a valid member name."""
 
 _IMPORTED = hybrid_clock.of_ms(TIME_MS_MIN)
-_DIVISION = re.compile(r".+/[0-9a-f]{1,16}-[1-9][0-9]*", re.DOTALL)
+_PROVISIONAL = -CLOCK_MS_MAX
+_UNDIVIDED = "/all"
+_DIVISION = re.compile(r".+/(all|[0-9a-f]{1,16}-[1-9][0-9]*)", re.DOTALL)
 
 
 def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -> Value | None:
@@ -76,6 +81,21 @@ def seat(division: bytes, now_ms: int, replaced: Value | None = None) -> Value:
     return -now_ms if replaced is None else max(0, replaced[0]) + 1, 0, division
 
 
+def provisional_seat(division: bytes, replaced: Value | None) -> Value:
+    """The value of a new seat in a certified window."""
+    return _PROVISIONAL, 0 if replaced is None else replaced[1] + 1, division
+
+
+def erased_seat(division: bytes) -> Value:
+    """The value of a seat whose member was erased. It is stored under a pseudonym."""
+    return 0, 0, division
+
+
+def is_provisional(value: Value) -> bool:
+    """Whether a seat was given after its window was certified."""
+    return value[0] == _PROVISIONAL
+
+
 def open_division_slot(inc: int, grouping: str, tier: bytes) -> bytes:
     """The slot of the division that an incarnation is filling."""
     return slot_of_replica(Kind.DIVISION, inc, grouping.encode() + b"\0" + tier)
@@ -92,6 +112,16 @@ def with_seat_taken(current: Value | None, size: int) -> Value:
 def division_name(tier: bytes, inc: int, number: int) -> bytes:
     """The group of a division's members, such as `bronze/5a3c9e0011f2a7b-17`."""
     return b"%s/%x-%d" % (tier, inc, number)
+
+
+def undivided(tier: str) -> str:
+    """The group of all members of a tier."""
+    return tier + _UNDIVIDED
+
+
+def is_undivided(division: str) -> bool:
+    """Whether a division is a whole tier."""
+    return division.endswith(_UNDIVIDED)
 
 
 def tier_of_division(division: str) -> str:

@@ -154,9 +154,9 @@ class Certifier:
         self.supply = Supply(queue, self.lists, calls, interval_s)
         self.supply.on_stored = self._stored
         self.converter = Converter(queue, readers, shards, calls, self.changes, self.supply)
-        self._maker = ListMaker(queue, self.lists, shards, self.own)
+        self._maker = ListMaker(queue, self.lists, shards, self.own, self.supply)
         self.expired_bans = ExpiredBans(queue, scans, self.lists, self.supply)
-        self.previews = Previews(queue, self._maker, self.lists, self.expired_bans)
+        self.previews = Previews(queue, shards, self._maker, self.lists, self.expired_bans)
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._survey_loop = BackgroundLoop("surveying_shards", self._survey, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -426,6 +426,7 @@ class Certifier:
             state,
             promises=self._confirmed_ms() is not None and not seeds and not is_paused,
             unreachable=self._calls.unreachable(),
+            lost=[each.hash for each in final.lists if self.supply.has_failed(_held(space, each))],
         )
         if not isinstance(action, Finish):
             self._done.discard(space)

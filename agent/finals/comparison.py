@@ -8,23 +8,21 @@ from __future__ import annotations
 import heapq
 import sqlite3
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
-from msgspec import UNSET
 
-from agent.boards.final_rewards import GroupPlace, GroupRanks, Rewards
-from agent.boards.final_rows import FinalRow
+from agent.boards.final_rewards import GroupPlace, GroupRanks
+from agent.finals.drafting import Listed
 from agent.store.final_list import Paced
 
 SHOWN_MAX = 1_000
 
-Listed: TypeAlias = tuple[Rewards | None, Iterable[FinalRow]]
 Change: TypeAlias = Literal["enters", "leaves", "changes"]
-_Stored: TypeAlias = tuple[int, int, list[tuple[str, str, int]]]
-"""A row's rank and score, and its grouping, value and rank in each of its groups."""
+_Stored: TypeAlias = tuple[int, int, list[tuple[str, str, int]], dict[str, int] | None]
+"""A row's rank and score, its grouping, value and rank in each group, and its vacant seats."""
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(_Stored).decode
@@ -45,7 +43,7 @@ class Result(NamedTuple):
     def without_ranks(self) -> object:
         """What is compared: one member that enters or leaves shifts every later rank."""
         places = [
-            msgspec.structs.replace(place, rank=UNSET, total=UNSET, band=place.band or None)
+            (place.group, place.band or None, place.tier, place.move)
             for place in self.groups.values()
         ]
         return self.score, self.band, places
@@ -86,7 +84,7 @@ class _Side:
             self._total += 1
             groups = [(*group, ranks.add(group, row.rank)) for group in (row.groups or {}).items()]
             if row.member is not None:
-                values = row.member, side, _pack((row.rank, row.score, groups))
+                values = row.member, side, _pack((row.rank, row.score, groups, row.vacant_seats))
                 db.execute("INSERT INTO rows VALUES (?, ?, ?)", values)
             pace()
         self._sizes = ranks.sizes()
@@ -94,11 +92,11 @@ class _Side:
     def result(self, stored: bytes | None) -> Result | None:
         if stored is None:
             return None
-        rank, score, groups = _unpack(stored)
+        rank, score, groups, vacant = _unpack(stored)
         if (rewards := self._rewards) is None:
             return Result(rank, score, None, {})
         places = {
-            name: rewards.place((name, value), its_rank, self._sizes[name, value], score)
+            name: rewards.place((name, value), its_rank, self._sizes[name, value], score, vacant)
             for name, value, its_rank in groups
         }
         return Result(rank, score, rewards.band(rank, self._total) or None, places)

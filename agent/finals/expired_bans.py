@@ -14,8 +14,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.expired_bans import expired_ban
 from agent.boards.finals import Final
 from agent.crdt.space import BANS_SPACE
-from agent.errors import Unavailable
-from agent.finals.supply import Need, Supply
+from agent.finals.supply import Supply
 from agent.projection.expected import intact_after
 from agent.replica.moderation import ContinueBans
 from agent.store.commit_queue import CommitQueue
@@ -55,21 +54,20 @@ class ExpiredBans:
         """The members that a revision keeps out. Some of them may have no score.
 
         Raises:
-            Unavailable: the current list is being fetched.
+            Unavailable: a list is being fetched.
         """
-        assert final.in_force is not None
-        held = Held(placed.space, final.in_force.hash, final.in_force.members)
         with Job() as job:
             expired = await self._scans.read(
                 lambda snapshot: dict(expired_bans_in(snapshot, placed, final, job.rest))
             )
-            try:
-                return expired and await asyncio.to_thread(self._without_row, held, expired, job)
-            except ValueError:
-                if self._supply.has_failed(held):  # a revision is how a lost list is replaced
-                    return expired
-                self._supply.request(held, Need.URGENT)
-                raise Unavailable("busy", "the final standings are being fetched") from None
+            for certificate in final.lists if expired else ():
+                held = Held(placed.space, certificate.hash, certificate.members)
+                try:
+                    expired = await asyncio.to_thread(self._without_row, held, expired, job)
+                except ValueError:
+                    if not self._supply.has_failed(held):  # a revision replaces a lost list
+                        raise self._supply.unavailable(held) from None
+        return expired
 
     def _without_row(self, held: Held, expired: dict[bytes, Ban], job: Job) -> dict[bytes, Ban]:
         absent = {}

@@ -74,7 +74,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `member` is null once it was erased: then `member_digest` stands in the place of the salt.
     `shard` and `shard_rank` are there on a ring with shards: the digest is that of this rank.
     `score` is the stored integer. With decimals or columns, `value` is the score that it encodes.
-    The digest covers the `group` of each of `groups`; a verifier recomputes their ranks and `band`.
+    The digest covers `group` and `vacant_seats` in `groups`; a verifier recomputes the rest.
     `rank_uncertain` is as in a page of the standings, and is not signed.
     """
 
@@ -162,6 +162,12 @@ def read_line(kind: type[Line], line: bytes) -> Line:
     return fields
 
 
+def vacant_seats_in(line: RowLine) -> dict[str, int] | None:
+    """The `vacant_seats` of a line's row."""
+    places = (line.groups or {}).items()
+    return {name: place.vacant_seats for name, place in places if place.vacant_seats} or None
+
+
 def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
     """A line with the row behind it, which is to have this number.
 
@@ -179,9 +185,8 @@ def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
     groups = dict(group_of(place.group) for place in (fields.groups or {}).values())
     if list(groups) != list(fields.groups or {}):
         raise ValueError("a group does not belong to its grouping")
-    row = FinalRow(
-        rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof), groups or None
-    )
+    row = FinalRow(rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof))
+    row = row._replace(groups=groups or None, vacant_seats=vacant_seats_in(fields))
     if row.digest.hex() != fields.digest:
         raise ValueError("the digest does not match the row")
     return fields, row

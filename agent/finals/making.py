@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import count
 from typing import TypeVar
@@ -13,6 +13,7 @@ from typing import TypeVar
 from agent.boards.catalog import BoardWindow
 from agent.boards.final_rows import Ranked
 from agent.errors import TallyringError, Unavailable
+from agent.finals.drafting import merged_list
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import basis_of
 from agent.finals.shard_calls import (
@@ -23,8 +24,8 @@ from agent.finals.shard_calls import (
     Sorted,
     Sorting,
 )
-from agent.finals.standings import merged_list
 from agent.finals.steps import Copied, CopyStandings
+from agent.finals.supply import Supply
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
 from agent.store.final_list import Held
@@ -37,14 +38,17 @@ Result = TypeVar("Result")
 class ListMaker:
     """Makes one list at a time. It holds a page per shard in memory, whatever their size."""
 
-    def __init__(self, queue: CommitQueue, lists: ListFolder, shards: Shards, own: OwnPart) -> None:
+    def __init__(
+        self, queue: CommitQueue, lists: ListFolder, shards: Shards, own: OwnPart, supply: Supply
+    ) -> None:
         self._queue, self._lists, self._shards, self._own = queue, lists, shards, own
+        self._supply = supply
 
     async def make(self, copy: CopyStandings) -> Copied | None:
         """Store the list; None if the standings no longer have the digest.
 
         Raises:
-            Unavailable: a shard did not respond.
+            Unavailable: a shard did not respond, or the list to revise is being repaired.
             StoreError: the list cannot be written.
         """
         placed, made = copy.window, None
@@ -54,7 +58,7 @@ class ListMaker:
             is_same = all(each.basis == basis_of(placed) for each in sorts)
             if is_same and copy.fits(sum(int.from_bytes(each.total) for each in sorts)):
                 members = sum(each.members for each in sorts)
-                made = await run_job(partial(self._write, copy, sorting, members))
+                made = await self._write(copy, sorting, members)
         except TallyringError:
             await self._release_all(Release(sorting, None, ""))
             raise
@@ -88,11 +92,25 @@ class ListMaker:
             if None not in results:
                 return [each for each in results if each is not None]
 
-    def _write(self, copy: CopyStandings, sorting: Sorting, members: int, job: Job) -> Held:
-        header, rows = merged_list(copy, self._shard_members(sorting, job))
-        return self._lists.add(
-            sorting.space, header, rows, lambda: self._queue.state.erased, job.rest, members=members
-        )
+    async def _write(self, copy: CopyStandings, sorting: Sorting, members: int) -> Held:
+        space = sorting.space
+        base = copy.base and Held(space, copy.base.hash, copy.base.members)
+
+        def write(job: Job) -> Held:
+            with self._lists.open(base) if base else nullcontext() as reader:
+                header, rows = merged_list(
+                    copy, self._shard_members(sorting, job), reader, job.rest
+                )
+                return self._lists.add(
+                    space, header, rows, lambda: self._queue.state.erased, job.rest, members=members
+                )
+
+        try:
+            return await run_job(write)
+        except ValueError:
+            if base is None:
+                raise
+            raise self._supply.unavailable(base) from None
 
     def _shard_members(self, sorting: Sorting, job: Job) -> list[Iterator[Ranked]]:
         return [self._members(shard, sorting, job) for shard in range(self._shards.count)]

@@ -8,6 +8,7 @@ from agent.boards.final_blockers import Lack
 from agent.boards.finals import Final
 from agent.finals.parts import outdated_agents
 from agent.finals.steps import PendingWindow, is_undecided, waits
+from agent.replica.features import SEATS
 from agent.replica.state import State
 
 LIST_MISSING = (
@@ -32,6 +33,8 @@ def of_wait(space: bytes, window: PendingWindow, final: Final, state: State) -> 
         return ""
     if outdated := outdated_agents(state, window.others or ()):
         return f"a sharded ring certifies nothing until it is upgraded: {_named(outdated)}"
+    if window.differ_since is not None and (outdated := state.ring.agents_lacking(SEATS)):
+        return f"revisions, and leagues with vacant seats, wait for an upgrade: {_named(outdated)}"
     if window.others is None:
         return window.error
     lack, agents = waits(space, final, state, window.others)

@@ -6,68 +6,113 @@ import asyncio
 import secrets
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import Ranked, ranked_rows
-from agent.boards.finals import Final, rewards_in
+from agent.boards.final_rows import Ranked
+from agent.boards.finals import Final
+from agent.boards.leagues import leagues_of
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals.comparison import SHOWN_MAX, Compared, compare
+from agent.finals.drafting import Draft, draft_of, drafted
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.making import ListMaker
-from agent.finals.standings import merged
+from agent.finals.shard_calls import SHARD_SEATED
+from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held
+from agent.store.final_list import Held, Paced
 from agent.store.job import Job
 from agent.store.list_folder import ListFolder
 
 WAIT_S = 3.0  # below the timeout of calls between shards
 KEPT_S = 60.0  # without a request
 PREVIEWS_MAX = 4
+SEATING_S = 900.0  # enough to search a large window twice
+
+
+class Previewed(NamedTuple):
+    """The differences, and the best members with a score whom an expired ban keeps out."""
+
+    compared: Compared
+    kept_out: list[bytes]
+
+
+def previewed(
+    draft: Draft, expired: Collection[bytes], shards: Iterable[Iterable[Ranked]], pace: Paced
+) -> Previewed:
+    """Compare a revision with its base. It would disqualify the members with `expired` bans."""
+    assert draft.base is not None
+    kept_out: list[bytes] = []
+
+    def hides(member: bytes) -> bool:
+        if draft.hides(member):
+            return True
+        if member in expired and len(kept_out) < SHOWN_MAX:
+            kept_out.append(member)
+        return member in expired
+
+    before = draft.base.summary.header.rewards, draft.base.rows()
+    after = drafted(draft._replace(hides=hides), shards, pace)
+    return Previewed(compare(before, after, pace), kept_out)
 
 
 @dataclass(slots=True)
 class Preview:
     """How a revision would differ from the current list, as of when the comparison began.
 
-    compared: None until it has ended.
-    kept_out: the best members with a score whom an expired ban keeps out.
+    result: None until it has ended.
     """
 
     id: str
     placed: BoardWindow
     final: Final
+    current_rules: bool
     requested_s: float = 0.0
-    compared: Compared | None = None
-    kept_out: list[bytes] = field(default_factory=list)
+    result: Previewed | None = None
     error: str = ""
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Previews:
-    """Runs one comparison at a time, in shard 0. It stores nothing."""
+    """Runs one comparison at a time, in shard 0. It stores nothing.
+
+    Attributes:
+        has_seated: shard 0's own response to SHARD_SEATED.
+    """
+
+    has_seated: Callable[[bytes], Awaitable[bool]]
 
     def __init__(
-        self, queue: CommitQueue, maker: ListMaker, lists: ListFolder, expired_bans: ExpiredBans
+        self,
+        queue: CommitQueue,
+        shards: Shards,
+        maker: ListMaker,
+        lists: ListFolder,
+        expired_bans: ExpiredBans,
     ) -> None:
-        self._queue, self._maker, self._lists = queue, maker, lists
+        self._queue, self._shards, self._maker, self._lists = queue, shards, maker, lists
         self._expired_bans = expired_bans
         self._previews: dict[str, Preview] = {}
         self.loop = BackgroundLoop("previewing_revisions", self._turn, retry_s=1.0)
 
-    async def wait_for(self, placed: BoardWindow, final: Final, id_: str | None) -> Preview:
+    async def wait_for(
+        self, placed: BoardWindow, final: Final, id_: str | None, *, current_rules: bool
+    ) -> Preview:
         """Wait briefly for a preview of a certified window. An unknown ID starts a new one.
 
         Raises:
             Unavailable: it has failed, or too many are running.
         """
         preview = self._previews.get(id_ or "")
-        if preview is None or preview.placed.space != placed.space:
+        terms = preview and (preview.placed.space, preview.current_rules)
+        if preview is None or terms != (placed.space, current_rules):
             if sum(not each.ended.is_set() for each in self._previews.values()) >= PREVIEWS_MAX:
                 raise Unavailable("busy", f"{PREVIEWS_MAX} revisions are already being previewed")
-            preview = Preview(secrets.token_hex(8), placed, final)
+            preview = Preview(secrets.token_hex(8), placed, final, current_rules)
             self._previews[preview.id] = preview
             self.loop.wake()
         preview.requested_s = time.monotonic()
@@ -83,7 +128,7 @@ class Previews:
                 self._previews.pop(preview.id, None)
             elif not preview.ended.is_set():
                 try:
-                    preview.compared = await self._compare(preview)
+                    preview.result = await self._compare(preview)
                 except TallyringError as error:
                     preview.error = words_of(error)
                 except (ValueError, sqlite3.Error) as error:
@@ -91,23 +136,24 @@ class Previews:
                 preview.ended.set()
         return KEPT_S if self._previews else None
 
-    async def _compare(self, preview: Preview) -> Compared:
-        placed, current, state = preview.placed, preview.final.in_force, self._queue.state
+    async def _compare(self, preview: Preview) -> Previewed:
+        placed, current = preview.placed, preview.final.in_force
         assert current is not None
-        expired = await self._expired_bans.find(placed, preview.final)
+        if any(placed.space.startswith(league.prefix) for league in leagues_of(placed.board)):
+            await self._await_seats(placed.space)
+        expired, state = await self._expired_bans.find(placed, preview.final), self._queue.state
 
-        def admitted(members: Iterable[Ranked]) -> Iterator[Ranked]:
-            for each in members:
-                if each[2] not in expired:
-                    yield each
-                elif len(preview.kept_out) < SHOWN_MAX:
-                    preview.kept_out.append(each[2])
-
-        def run(shards: list[Iterator[Ranked]], job: Job) -> Compared:
-            members = admitted(merged(placed, state.bans, shards))
-            rows = ranked_rows(members, placed.space, b"", shared=placed.encoding.ties == "shared")
-            with self._lists.open(Held(placed.space, current.hash, current.members)) as reader:
-                before = reader.summary.header.rewards, reader.rows()
-                return compare(before, (rewards_in(placed.definition), rows), job.rest)
+        def run(shards: list[Iterator[Ranked]], job: Job) -> Previewed:
+            with self._lists.open(Held(placed.space, current.hash, current.members)) as base:
+                draft = draft_of(placed, state, base, current_rules=preview.current_rules)
+                return previewed(draft, expired, shards, job.rest)
 
         return await self._maker.read(placed, run)
+
+    async def _await_seats(self, space: bytes) -> None:
+        deadline_s = time.monotonic() + SEATING_S
+        for shard in range(self._shards.count):
+            ask = partial(SHARD_SEATED.ask, self._shards, shard, waits=True)
+            while not await (ask if shard else self.has_seated)(space):
+                if time.monotonic() > deadline_s:
+                    raise Unavailable("busy", "late members are still being seated")

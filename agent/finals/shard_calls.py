@@ -91,6 +91,7 @@ SHARD_SORT: ShardCall[Sorting, Sorted | None] = ShardCall("final_sort", Sorting,
 SHARD_PAGE: ShardCall[tuple[Sorting, int], list[Ranked]]
 SHARD_PAGE = ShardCall("final_page", tuple[Sorting, int], list[Ranked])
 SHARD_RELEASE: ShardCall[Release, None] = ShardCall("final_release", Release, None)
+SHARD_SEATED: ShardCall[bytes, bool] = ShardCall("final_seated", bytes, bool)
 SHARD_CHUNK: ShardCall[tuple[Held, int], bytes]
 SHARD_CHUNK = ShardCall("final_chunk", tuple[Held, int], bytes)
 SHARD_LATE: ShardCall[Held, tuple[int, list[Late]]]

@@ -7,7 +7,6 @@ beside a large window.
 
 from __future__ import annotations
 
-import heapq
 import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -17,23 +16,13 @@ from typing import NamedTuple
 
 import msgpack
 
-from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import (
-    SUM_MODULUS,
-    FinalRow,
-    ListHeader,
-    ListPart,
-    Ranked,
-    ranked_rows,
-    standing_digest,
-)
-from agent.boards.finals import order_of, rewards_in
+from agent.boards.final_rows import NO_SCORE_MS, SUM_MODULUS, FinalRow, Ranked, standing_digest
 from agent.boards.groupings import Grouping, groups_in
 from agent.boards.rules.base import Standing
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
-from agent.finals.steps import CopyStandings
+from agent.projection.groups import erased_seat_holders
 from agent.replica.state import State
 from agent.store.final_list import Paced
 from agent.store.reads import Snapshot
@@ -46,13 +35,19 @@ WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of li
 def standings(
     snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced
 ) -> Iterator[tuple[bytes, Standing, dict[str, str] | None]]:
-    """Read every member of a window with its standing and groups, by name; without erased ones.
+    """Read every member of a window with its standing and groups, except for erased ones.
 
-    Of no window of a `trend` board: its members have no cells of their own.
+    A member that has a seat in a league but no score gets the time NO_SCORE_MS. This does not read
+    `trend` boards, whose members have no cells of their own.
     """
     rule, space, erased = placed.board.scoring, placed.space, state.erased.closed
     groupings = placed.definition.groups
-    after = b""
+    leagues, after = {each.name for each in groupings or () if each.tiers}, b""
+    if rule.many_cells and groupings and leagues:  # the loop reads only members with totals
+        for name in erased_seat_holders(snapshot, space):
+            if groups := _groups_of(snapshot, (space, name), groupings, None):
+                yield name, Standing(0, NO_SCORE_MS), groups
+            pace()
     while True:
         page: list[tuple[bytes, Standing | None, list[tuple[bytes, Value]] | None]]
         if rule.many_cells:
@@ -64,11 +59,11 @@ def standings(
         if not page:
             return
         for name, standing, slots in page:
-            if standing is not None and not erased(name):
-                groups = (
-                    _groups_of(snapshot, (space, name), groupings, slots) if groupings else None
-                )
-                yield name, standing, groups
+            if (standing is None and not leagues) or erased(name):
+                continue
+            groups = _groups_of(snapshot, (space, name), groupings, slots) if groupings else None
+            if standing is not None or not leagues.isdisjoint(groups or ()):
+                yield name, standing or Standing(0, NO_SCORE_MS), groups
         after = page[-1][0]
         pace()
 
@@ -150,27 +145,6 @@ class Ordered:
             self._db.close()
 
 
-def merged(placed: BoardWindow, bans: Bans, shards: Iterable[Iterable[Ranked]]) -> Iterable[Ranked]:
-    """The sorted members of every shard in one order, without banned ones."""
-    members, scope = heapq.merge(*shards, reverse=not placed.encoding.low), placed.scope
-    if bans.hidden_sum(scope):
-        return (each for each in members if not bans.hides(each[2], scope))
-    return members
-
-
-def merged_list(
-    copy: CopyStandings, shards: Iterable[Iterable[Ranked]]
-) -> tuple[ListHeader, Iterator[FinalRow]]:
-    """The list of final standings, from the sorted members of every shard."""
-    placed = copy.window
-    encoding, rewards = placed.encoding, rewards_in(placed.definition)
-    header = ListHeader(rewards)
-    if copy.state.shard is not None:
-        header = ListHeader(rewards, (ListPart(True, rewards),), order_of(encoding))
-    members = merged(placed, copy.state.bans, shards)
-    return header, ranked_rows(members, placed.space, copy.key, shared=encoding.ties == "shared")
-
-
 class Late(NamedTuple):
     """A member whose live score or groups differ from its final ones. A missing score is None.
 
@@ -213,9 +187,11 @@ def differences(
     Members that are banned now are shown beside the final, not here.
 
     Args:
-        groupings: those of the final. One that the board no longer has is not compared.
+        groupings: those of the final. One that the board no longer has is not compared, nor are
+            seats, which a revision keeps.
     """
-    compared = [each.name for each in placed.definition.groups or () if each.name in groupings]
+    plain = (each.name for each in placed.definition.groups or () if each.size is None)
+    compared = [name for name in plain if name in groupings]
 
     def packed(groups: dict[str, str] | None) -> bytes | None:
         if not compared:
@@ -241,6 +217,8 @@ def differences(
         writers: set[int] = set()
         count = 0
         for name, standing, groups in standings(snapshot, placed, state, pace):
+            if standing.reached_ms == NO_SCORE_MS:
+                continue
             was = db.execute("SELECT score, groups FROM rows WHERE member = ?", (name,)).fetchone()
             db.execute("DELETE FROM rows WHERE member = ?", (name,))
             score = None if was is None else was[0]

@@ -188,7 +188,10 @@ class KeepOut(NamedTuple):
 
 
 class CopyStandings(NamedTuple):
-    """Copy the standings that have this digest."""
+    """Copy the standings that have this digest.
+
+    base: the list that a revision replaces; None for the first version, or if that list is lost.
+    """
 
     window: BoardWindow
     final: Final
@@ -196,11 +199,12 @@ class CopyStandings(NamedTuple):
     key: bytes
     digest: bytes
     others: Sequence[Part] = ()
+    base: Certificate | None = None
 
     def fits(self, total: int) -> bool:
         """Whether standings with this sum, over all shards, have the digest."""
-        digest = digest_now(self.window, self.final, self.state, self.key, total, self.others)
-        return digest == self.digest
+        terms = self.window, self.final, self.state, self.key, total, self.others, self.base
+        return digest_now(*terms) == self.digest
 
 
 class FetchRows(NamedTuple):
@@ -231,6 +235,7 @@ def next_action(
     *,
     promises: bool = True,
     unreachable: Collection[str] = (),
+    lost: Collection[bytes] = (),
 ) -> Action:
     """What an agent does next about a window's final.
 
@@ -240,18 +245,23 @@ def next_action(
         held: hash -> how many rows, of the complete copies that are here.
         promises: whether this agent may say anything now: its clock is right.
         unreachable: the agents whose copies cannot be fetched now.
+        lost: the hashes of the lists that no agent has provided. A revision does without them.
     """
     final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
+    current = final.in_force
+    base = None if current is None or current.hash in lost else current
     if placed is not None and promises and may_say(space, final, state):
+        if base is not None and base.hash not in held:
+            return FetchRows(base)
         if key is None:
             if makes_key(final, state):
                 return MakeKey()
         elif not pending.has_sum(state, placed):
             return SumStandings(placed)
         elif (total := _total(placed, final, pending, state)) is not None:
-            digest, state = _digest_to_say(placed, final, state, key, pending, total)
-            if (current := final.in_force) is not None:
+            digest, state = _digest_to_say(placed, final, state, key, pending, total, base)
+            if current is not None:
                 basis = current.hash, state.bans.hidden_sum(placed.scope)
                 if basis != pending.bans_checked:
                     return KeepOut(placed, final, basis)
@@ -263,6 +273,8 @@ def next_action(
     if is_voting and final.said(Kind.FROZEN, state.agent):
         return _vote_for_frozen(space, final, held, state)
     action = _agreement_step(space, pending, final, held, state, digest, promises)
+    if isinstance(action, CopyStandings):
+        return action._replace(base=base)
     if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
         assert digest is not None
         proposal = _certificate(action.mark.said, final, state, held)
@@ -376,7 +388,13 @@ def _total(placed: BoardWindow, final: Final, pending: PendingWindow, state: Sta
 
 
 def _digest_to_say(
-    placed: BoardWindow, final: Final, state: State, key: bytes, pending: PendingWindow, total: int
+    placed: BoardWindow,
+    final: Final,
+    state: State,
+    key: bytes,
+    pending: PendingWindow,
+    total: int,
+    base: Certificate | None,
 ) -> tuple[bytes, State]:
     """The digest of the standings, and the state with the bans that it was made with.
 
@@ -386,11 +404,11 @@ def _digest_to_say(
     others = pending.others or ()
     if pending.bans is not None:
         then = replace(state, bans=pending.bans)
-        agreed = digest_now(placed, final, then, key, total, others)
+        agreed = digest_now(placed, final, then, key, total, others, base)
         said = [final.said(Kind.DIGEST, name) for name in final.required(state.ring.names())]
         if said.count(agreed) == len(said):
             return agreed, then
-    return digest_now(placed, final, state, key, total, others), state
+    return digest_now(placed, final, state, key, total, others, base), state
 
 
 def mark_of_digest(
@@ -485,6 +503,7 @@ def digest_now(
     key: bytes,
     total: int,
     others: Sequence[Part] = (),
+    base: Certificate | None = None,
 ) -> bytes:
     """The digest of a window's standings, of which `total` is the sum of all members' digests."""
     hidden = state.bans.hidden_sum(placed.scope)
@@ -499,4 +518,5 @@ def digest_now(
         total,
         rewards,
         is_sharded=state.shard is not None,
+        base=base and (base.hash, final.current_rules),
     )

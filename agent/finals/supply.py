@@ -78,6 +78,11 @@ class Supply:
         wanted = self._wanted.setdefault(held, _Wanted(need))
         wanted.need = max(wanted.need, need)
 
+    def unavailable(self, held: Held) -> Unavailable:
+        """Request a list that a revision needs, and return the error to raise meanwhile."""
+        self.request(held, Need.URGENT)
+        return Unavailable("busy", "the final standings are being fetched")
+
     async def wait_for(self, held: Held, timeout_s: float) -> None:
         """Request a list, and wait for the end of the first attempt."""
         self.request(held, Need.URGENT)

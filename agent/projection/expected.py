@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import repeat
 
 from agent.boards.catalog import Board, BoardWindow, Catalog
@@ -26,8 +27,13 @@ from agent.crdt.own_counter import (
 )
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
 from agent.crdt.total import NEVER_MS, Total, contribution
-from agent.projection.groups import add_changed_groups, add_stored_groups, names_after
-from agent.projection.policy import FOLLOWED, policy_of
+from agent.projection.groups import (
+    add_changed_groups,
+    add_stored_groups,
+    erased_seat_holders,
+    names_after,
+)
+from agent.projection.policy import FOLLOWED, Policy, policy_of
 from agent.projection.projected import Projected
 from agent.replica.exchange import VersionVector
 from agent.store.reads import Snapshot
@@ -250,6 +256,14 @@ def read_members(
     return Members(pairs, counters, members[-1][0] if members else None, clamped)
 
 
+def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:
+    """A member as the group index has it: without a score if banned, and nothing if erased."""
+    if not policy.hides(member.member, scope):
+        return member
+    groups = None if policy.erased.closed(member.member) else member.groups
+    return Projected(member.space, member.member, None, 0, groups=groups)
+
+
 def _read_indexed(
     snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, cells_max: int
 ) -> Members:
@@ -264,12 +278,8 @@ def _read_indexed(
         for name, slots in intact_after(snapshot, space, after, cells_max):
             members.append(_projected(space, name, encoding, rule.standing_of(slots)))
             members[-1].groups = {slot: value[2] for slot, value in slots if slot[0] in GROUP_KINDS}
-    hides, scope = policy_of(snapshot.state).hides, placed.scope
-    indexed = [
-        each
-        for each in members
-        if (each.composite or any((each.groups or {}).values())) and not hides(each.member, scope)
-    ]
+    shown = map(partial(as_indexed, policy_of(snapshot.state), placed.scope), members)
+    indexed = [each for each in shown if each.composite or any((each.groups or {}).values())]
     pairs = [part for each in indexed if each.composite for part in (each.composite, each.member)]
     clamped = sum(abs(each.score) > encoding.score_limit for each in indexed)
     return Members(pairs, [], members[-1].member if members else None, clamped, indexed)
@@ -382,6 +392,7 @@ def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
     else:
         count = snapshot.count_members(space, TOTAL_MEMBERS_MAX)
         count -= len(snapshot.rows_of_member(space, DIVISIONS_MEMBER, 1))
+        count -= len(erased_seat_holders(snapshot, space)) if placed.definition.groups else 0
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, placed)
     away = [name for name in state.bans.hidden(placed.scope) if not state.erased.closed(name)]

@@ -7,11 +7,16 @@ from typing import Literal
 
 from agent.boards.catalog import BoardWindow
 from agent.crdt.cell import Row
-from agent.crdt.group import GROUP_KINDS
+from agent.crdt.group import GROUP_KINDS, erased_seat
+from agent.crdt.slot import Kind
+from agent.entry import ERASED_ACTOR
 from agent.projection.projected import Projected
 from agent.ranks.group_index import NO_SCORE, IndexUpdate, sort_key
 from agent.store.lookup import above
+from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
+
+PAGE_CELLS = 250
 
 
 def add_changed_groups(rows: Iterable[Row], members: list[Projected], start: int) -> None:
@@ -45,6 +50,19 @@ def names_after(snapshot: SqliteSnapshot, space: bytes, after: bytes, limit: int
     """The members of the next `limit` cells, without reading the rest of the last one's cells."""
     cells = snapshot.stored_after(space, (after, above(b"")), None, limit)
     return [*dict.fromkeys(cell.row.member for cell in cells)]
+
+
+def erased_seat_holders(snapshot: Snapshot, space: bytes) -> set[bytes]:
+    """The pseudonyms that keep the seats of a window's erased members. They have no other cells."""
+    names, after = set[bytes](), (ERASED_ACTOR, b"")
+    while True:
+        cells = snapshot.cells_after(space, *after, PAGE_CELLS)
+        rows = [row for row, _ in cells if row.member.startswith(ERASED_ACTOR)]
+        seats = (row for row in rows if row.slot[0] == Kind.SEAT)
+        names.update(row.member for row in seats if row.value == erased_seat(row.body))
+        if len(rows) < PAGE_CELLS:
+            return names
+        after = rows[-1].member, rows[-1].slot
 
 
 def index_updates(placed: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:

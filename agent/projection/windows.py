@@ -30,7 +30,10 @@ from agent.ranks.details import needs_details, pack_details
 from agent.ranks.group_index import (
     GROUPS,
     INDEX_SUFFIXES,
+    NO_SCORE,
     REBUILDING,
+    IndexGroups,
+    IndexUpdate,
     index_keys,
     index_meta,
     layout_of,
@@ -500,7 +503,7 @@ class MaterialisedWindows:
             return
         if window.placed.definition.groups and not (window.regrouping and key == window.key):
             updates = index_updates(window.placed, rows)
-            change.index(key, [removal(u[0]) if u[0] in hidden else u for u in updates])
+            change.index(key, [self._hidden(u[0], u[2]) if u[0] in hidden else u for u in updates])
         if window.has_details:
             details = {
                 row.member: None
@@ -513,6 +516,10 @@ class MaterialisedWindows:
         if (ttl_ms := window.ttl_ms(self.clock)) is not None:
             for other_key in window.keys_of(key)[1:]:
                 change.expire(other_key, ttl_ms)
+
+    def _hidden(self, member: bytes, groups: IndexGroups) -> IndexUpdate:
+        """A banned member stays in its groups without a score, because its seat still counts."""
+        return removal(member) if self.policy.erased.closed(member) else (member, NO_SCORE, groups)
 
     def set_scores(
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
@@ -571,7 +578,7 @@ class MaterialisedWindows:
         for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
             change.remove(key, member)
             if window.placed.definition.groups:
-                change.index(key, [removal(member)])
+                change.index(key, [self._hidden(member, groups=False)])
             if window.has_details:
                 change.details(key, {member: None})
 

@@ -14,8 +14,8 @@
     NUL             the last ID that was assigned
 
 An ID has 4 bytes and is local to one shard's index. A sort key has 8: the composite score in the
-window's declared encoding plus 2**63, or zero for a member without a score. A group is therefore a
-contiguous range with the order of the window's own sorted set.
+window's declared encoding plus 2**63, or zero if the member is banned or has no score. A group
+is therefore a contiguous range with the order of the window's own sorted set.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ UPDATES_MAX = 250  # per step: each adds up to 26 arguments to one command, and 
 _OFFSET = 2**63
 
 _Part: TypeAlias = bytes | Literal[False]
-IndexUpdate: TypeAlias = tuple[bytes, _Part, Sequence[_Part] | Literal[False]]
+IndexGroups: TypeAlias = Sequence[_Part] | Literal[False]
+IndexUpdate: TypeAlias = tuple[bytes, _Part, IndexGroups]
 """A member, its sort key, and its group's name per grouping. False keeps the stored value."""
 
 

@@ -25,13 +25,24 @@ local function group_step(step, sets, home, low, shared)
     return '(' .. struct.pack('>I4', struct.unpack('>I4', id) + 1)
   end
 
+  local has_divisions = {}
+  for grouping in string.gmatch(layout, '([^,/]+)/') do
+    has_divisions[grouping] = true
+  end
+  -- The members of a division that are not among its `size` ranked ones.
+  local function vacant_seats(set, group, id, size)
+    local record = has_divisions[string.match(group, '^[^:]*')] and call('HMGET', set.states, '\0i' .. id)[1]
+    return (tonumber(string.match(record or '', '^%d+')) or size) - size
+  end
+
   if kind == 'group_list' then -- `name` is the grouping's prefix, and `member` the last value
     for _, set in ipairs(sets) do
       local first, last = '(' .. NO_ID .. name .. member, '(' .. NO_ID .. name .. '\255'
       for _, element in ipairs(call('ZRANGE', set.index, first, last, 'BYLEX', 'LIMIT', 0, below)) do
         local group = string.sub(element, 5)
         local id = id_of(set, group)
-        parts[#parts + 1] = {group, id and call('ZLEXCOUNT', set.index, '[' .. id, end_of(id)) or 0}
+        local size = id and call('ZLEXCOUNT', set.index, '[' .. id, end_of(id)) or 0
+        parts[#parts + 1] = {group, size, id and vacant_seats(set, group, id, size) or 0}
       end
     end
     return parts
@@ -85,7 +96,7 @@ local function group_step(step, sets, home, low, shared)
           better = shared and count_before(string.sub(rows[1], 5, 12)) or 0
         end
       end
-      parts[#parts + 1] = {set.shard, name, key, size, first, better, rows}
+      parts[#parts + 1] = {set.shard, name, key, size, first, better, rows, vacant_seats(set, name, id, size)}
     end
   end
   return parts

@@ -12,8 +12,8 @@ A step's subject is (layout, position, name, member, key). By its kind, each sha
 
 The anchor is the row with `key` and `member`, or without a key the member's own row in the grouping
 at `position`, which counts from 1. A shard's part is (shard, name, key, size of the group, first,
-better, elements), where the last three are as in a `Slice`. For group_range, the subject ends with
-the index of the page's first row in the merged slices.
+better, elements, vacant seats); first, better and elements are as in a `Slice`. For group_range,
+the subject ends with the index of the page's first row in the merged slices.
 """
 
 from __future__ import annotations
@@ -114,9 +114,9 @@ class WithinGroup:
 
 
 class GroupSizes(NamedTuple):
-    """Groups with their sizes, by value. `last` is the value to continue after; None at the end."""
+    """Groups with their sizes and vacant seats, by value. `last` is None on the last page."""
 
-    sizes: list[tuple[bytes, int]]
+    sizes: list[tuple[bytes, int, int]]
     last: bytes | None
     view: View
 
@@ -136,10 +136,11 @@ async def group_sizes(
             raise _NoIndex
         return reading
 
-    reading, totals = await _when_indexed(placed, read), Counter[bytes]()
-    for name, size in reading.results[0]:
+    reading, totals, vacant = await _when_indexed(placed, read), Counter[bytes](), Counter[bytes]()
+    for name, size, vacant_seats in reading.results[0]:
         totals[name.removeprefix(prefix)] += size
-    page = sorted(totals.items())[:limit]
+        vacant[name.removeprefix(prefix)] += vacant_seats
+    page = [(value, size, vacant[value]) for value, size in sorted(totals.items())[:limit]]
     last = page[-1][0] if len(totals) > limit else None
     view = View((), reading.total, reading.lsn, reading.as_of)
     return GroupSizes([each for each in page if each[1]], last, view)
@@ -173,13 +174,13 @@ def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
         return _page(reading, parts, name, merged, following, following + step.below)
     if not parts or (name and name != parts[0][1]):
         return View((), 0, reading.lsn, reading.as_of)
-    _, name, key, total, ahead, _, _ = parts[0]
+    _, name, key, total, ahead, _, _, vacant = parts[0]
     if step.kind == "group_rank":
         for part in parts[1:]:
-            total, ahead = total + part[3], ahead + part[4]
+            total, ahead, vacant = total + part[3], ahead + part[4], vacant + part[7]
         row = _ranked(reading, ahead + 1, composite_in(key), member)
         group = name.decode(errors="replace")
-        return View((row,), total, reading.lsn, reading.as_of, ahead, row, True, group)
+        return View((row,), total, reading.lsn, reading.as_of, ahead, row, True, group, vacant)
     merged = _merge(reading, parts)
     anchor, following = merged.locate(composite_in(key), member)
     if anchor == following:
@@ -202,7 +203,7 @@ _GROUPS = Decoder(_view, _anchored)
 
 def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
     slices = []
-    for shard, _, _, _, first, better, elements in parts:
+    for shard, _, _, _, first, better, elements, _ in parts:
         rows = [
             (composite_in(element[ID_BYTES:_MEMBER_AT]), element[_MEMBER_AT:], shard)
             for element in elements
@@ -218,7 +219,8 @@ def _page(
     rows = zip(ranks, merged.rows[start:end], strict=True)
     entries = tuple(_ranked(reading, rank, row[0], row[1]) for rank, row in rows)
     total, text = sum(part[3] for part in parts), group.decode(errors="replace")
-    return View(entries, total, reading.lsn, reading.as_of, merged.first + start, group=text)
+    first, vacant = merged.first + start, sum(part[7] for part in parts)
+    return View(entries, total, reading.lsn, reading.as_of, first, group=text, vacant_seats=vacant)
 
 
 def _ranked(reading: Reading, rank: int, composite: int, member: bytes) -> Ranked:

@@ -65,6 +65,7 @@ class View(NamedTuple):
     member: the one that was asked for, among its neighbours; None where it is not on the board.
     exact: whether the ranks are; else they are estimates.
     group: the group that ranks and `total` refer to, if not the whole window.
+    vacant_seats: the members of that division that are not ranked, such as banned ones.
     """
 
     entries: tuple[Ranked, ...]
@@ -75,6 +76,7 @@ class View(NamedTuple):
     member: Ranked | None = None
     exact: bool = True
     group: str | None = None
+    vacant_seats: int = 0
 
 
 class Cursor(NamedTuple):

@@ -23,7 +23,7 @@ STRAYS_PAGE = 500  # elements per script call
 
 
 def expected_groups(placed: BoardWindow, member: Projected) -> str | None:
-    """The description that `indexed_groups` should give a visible member."""
+    """The description that `indexed_groups` should give a member."""
     groups = member.groups or {}
     groupings = placed.definition.groups or ()
     names = [group_name(each.name, groups.get(each.slot, b"")) for each in groupings]

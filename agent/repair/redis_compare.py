@@ -25,6 +25,7 @@ from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import ScoreEncoding
 from agent.projection.expected import (
     TOTAL_MEMBERS_MAX,
+    as_indexed,
     count_ranked,
     read_members,
     read_projected,
@@ -401,15 +402,15 @@ def _expected(
     snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes]
 ) -> dict[bytes, RankEntry]:
     """The entries that Redis should have of members."""
-    board, scope, hides = placed.board.name, placed.scope, policy_of(snapshot.state).hides
+    board, scope, policy = placed.board.name, placed.scope, policy_of(snapshot.state)
     entries = dict.fromkeys(members, MISSING)
     for row in read_projected(snapshot, [(placed, members)]):
         if row.composite is not None:
-            composite = None if hides(row.member, scope) else int(row.composite)
+            composite = None if policy.hides(row.member, scope) else int(row.composite)
             entries[row.member] = RankEntry(
                 composite, str(row.score) if board == COUNTERS else None
             )
-        if (groups := expected_groups(placed, row)) and not hides(row.member, scope):
+        if groups := expected_groups(placed, as_indexed(policy, scope, row)):
             entries[row.member] = entries[row.member]._replace(groups=groups)
     return entries
 

@@ -61,6 +61,7 @@ def _require_features(state: State, definition: Definition) -> None:
     calendars = any(
         spec.name == "year" or spec.week_start or spec.reset_hour for spec in definition.windows
     )
+    groupings = definition.groups or ()
     for feature, is_used in (
         (features.DECIMALS, definition.decimals),
         (features.COLUMNS, definition.columns),
@@ -71,8 +72,9 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
         (features.PUBLIC, definition.public),
         (features.GROUPS, definition.groups),
-        (features.LEAGUES, any(each.tiers or each.lock for each in definition.groups or ())),
-        (features.REWARDS, definition.bands or any(each.bands for each in definition.groups or ())),
+        (features.LEAGUES, any(each.tiers or each.lock for each in groupings)),
+        (features.SEATS, any(tier.size for each in groupings for tier in each.tiers or ())),
+        (features.REWARDS, definition.bands or any(each.bands for each in groupings)),
     ):
         if is_used:
             state.ring.require(feature)

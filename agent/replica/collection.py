@@ -14,6 +14,7 @@ from agent.boards.rules.base import ReadSet
 from agent.boards.windows.retention_marks import cell_of
 from agent.crdt import heavy_hitters
 from agent.crdt.cell import Key, Row
+from agent.crdt.group import erased_seat
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, is_own
 from agent.crdt.total import Total, grown, total_of
@@ -162,6 +163,8 @@ def _delete(batch: WriteBatch, key: Key) -> bool:
             batch.totals[row[:2]] = None
         else:
             _rename_actor(batch, row)
+    elif kind == Kind.SEAT and not collected:
+        _vacate_seat(batch, row)
     elif kind == Kind.TOP and row.slot[1:9] == state.inc.to_bytes(8) and not collected:
         # This agent's own place stays, free: if it were deleted, its versions would begin anew.
         batch.write(key, heavy_hitters.vacated(row.value))
@@ -181,6 +184,19 @@ def _move_aside(batch: WriteBatch, row: Row) -> None:
         batch.totals[owner] = total_of(cells.items())
     Join(batch).set_aside(row)
     batch.delete(row)
+
+
+def _vacate_seat(batch: WriteBatch, row: Row) -> None:
+    """Keep an erased member's seat in a league without its name, because moves count the seats."""
+    placed = batch.state.catalog.placed(row.space)
+    groupings = () if placed is None else placed.definition.groups or ()
+    if any(each.tiers and each.slot == row.slot for each in groupings):
+        key, value = (
+            (row.space, erasures.seat_pseudonym(row.member), row.slot),
+            erased_seat(row.body),
+        )
+        if (current := batch.value(key)) is None or value > current:
+            batch.write(key, value)
 
 
 def _rename_actor(batch: WriteBatch, row: Row) -> None:

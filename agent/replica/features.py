@@ -30,6 +30,7 @@ PUBLIC = "public"  # the board option
 DISQUALIFY = "disqualify"  # bans whose scope is one window
 SEASON_ENDS = "ends"  # a changed `end` of a repeating season
 LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
+SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the certified rules
 
 FEATURES = frozenset(
     {
@@ -56,5 +57,6 @@ FEATURES = frozenset(
         DISQUALIFY,
         SEASON_ENDS,
         LEAGUES,
+        SEATS,
     }
 )

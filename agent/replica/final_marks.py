@@ -114,8 +114,13 @@ class OverrideFinal(Operation):
     reason: str
     by: str
     known: str | None = None
+    current_rules: bool = False
 
     is_revision = True
+
+    def body(self) -> bytes:
+        """The body of its cell. Raises Malformed if that is too long."""
+        return override_body(self.without, self.reason, self.by, self.known, self.current_rules)
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""
@@ -132,8 +137,7 @@ class OverrideFinal(Operation):
                 f"version: {self.version} was already started on this agent",
                 hint="reload the window's final standings",
             )
-        content = override_body(self.without, self.reason, self.by, self.known)
-        batch.write(key, (1, batch.now_ms, content))
+        batch.write(key, (1, batch.now_ms, self.body()))
         return True
 
 

@@ -114,7 +114,14 @@ class GroupWriter:
             if window and league.can_seat(window, value(league.seating_key(self._writer.inc))):
                 self.seat(league, window, waiting)
 
-    def seat(self, league: BoardLeague, window: Window, members: Sequence[bytes]) -> None:
+    def seat(
+        self,
+        league: BoardLeague,
+        window: Window,
+        members: Sequence[bytes],
+        *,
+        is_certified: bool = False,
+    ) -> None:
         """Give a seat to those members that have none, or one in another tier than theirs."""
         space, grouping, cells = league.counted.space_of(window), league.grouping, self._cells
         slot, tier_keys = grouping.slot, [*map(league.tier_key, members)]
@@ -123,10 +130,14 @@ class GroupWriter:
             key = space, member, slot
             current = self.values.get(key) or cells.value(key)
             cell = cells.value(tier_key)
-            if (tier := league.due_tier(window, cell, current)) is not None:
-                if cell is not None and cell[0] > window.end_ms:
-                    tier = self._next_played(league, window, member, cell[0]) or tier
-                division = self._take_seat(space, grouping, tier.encode())
+            if (tier := league.due_tier(window, cell, current, is_certified=is_certified)) is None:
+                continue
+            if current is None and cell is not None and cell[0] > window.end_ms:
+                tier = self._next_played(league, window, member, cell[0]) or tier
+            division = self._take_seat(space, grouping, tier.encode())
+            if is_certified:
+                self.values[key] = groups.provisional_seat(division, current)
+            else:
                 self.values[key] = groups.seat(division, self._writer.now_ms, current)
 
     def _next_played(
@@ -144,11 +155,12 @@ class GroupWriter:
 
     def _take_seat(self, space: bytes, grouping: Grouping, tier: bytes) -> bytes:
         """Take the next seat of a tier; returns its division."""
-        assert grouping.size is not None
+        if (size := grouping.size_of(tier.decode())) is None:
+            return groups.undivided(tier.decode()).encode()
         inc = self._writer.inc
         key = (space, groups.DIVISIONS_MEMBER, groups.open_division_slot(inc, grouping.name, tier))
         current = self.values.get(key) or self._cells.value(key)
-        value = self.values[key] = groups.with_seat_taken(current, grouping.size)
+        value = self.values[key] = groups.with_seat_taken(current, size)
         return groups.division_name(tier, inc, value[0])
 
 

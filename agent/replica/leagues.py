@@ -73,6 +73,7 @@ class SeatMembers(Operation):
     league: BoardLeague
     window: Window
     members: Sequence[bytes]
+    is_certified: bool = False
 
     @property
     def cost(self) -> int:
@@ -92,7 +93,8 @@ class SeatMembers(Operation):
         if state.marks.collects(league.counted.space_of(self.window)):
             return False
         seats = GroupWriter(board, batch, batch.writer())
-        seats.seat(league, self.window, [each for each in self.members if not batch.erased(each)])
+        members = [each for each in self.members if not batch.erased(each)]
+        seats.seat(league, self.window, members, is_certified=self.is_certified)
         batch.write_all(seats.values)
         return bool(seats.values)
 

@@ -44,9 +44,14 @@ def ranks_within(
     return WithinGroup(services.ranks, selection)
 
 
-def is_league(placed: BoardWindow, group: str) -> bool:
-    """Whether a request's `group` names a grouping with tiers."""
-    return bool(find_grouping(placed.definition.groups, group.partition(":")[0], "group").tiers)
+async def note_waiting(
+    services: RankServices, placed: BoardWindow, group: str, member: str, error: NotRanked
+) -> None:
+    """If `group` is a league, say whether a member without a rank in it is waiting for a seat."""
+    if any(each.name == group and each.tiers for each in placed.definition.groups or ()):
+        error.waiting = (await services.ranks.about(placed, member)).member is not None
+        if error.waiting:
+            error.hint = "the member has a score, and is seated once earlier windows are certified"
 
 
 SHARD_GROUP: ShardCall[Key, bytes] = ShardCall("group_of", Key, bytes, is_read=True)
@@ -78,7 +83,9 @@ async def page_group(
         value = await SHARD_GROUP.ask(services.shards, shard, key)
     if not value:
         where = f"window {placed.window.id!r} of board {placed.board.name!r}"
-        raise NotRanked(f"group_of: {member[:80]!r} has no {group!r} group in {where}", 0)
+        error = NotRanked(f"group_of: {member[:80]!r} has no {group!r} group in {where}", 0)
+        await note_waiting(services, placed, group, member, error)
+        raise error
     return group_text(group, value)
 
 
@@ -94,20 +101,25 @@ def add_bands(placed: BoardWindow, view: View, entries: Iterable[RankedEntry]) -
     league = definition.league(grouping)
     for entry in entries if league or grouping.bands else ():
         score = 0 if isinstance(entry.score, dict) else entry.score  # columns have no `min_score`
-        place = place_in(group, grouping.bands or (), league, entry.rank, view.total, score)
+        place = place_in(
+            group, grouping.bands or (), league, entry.rank, view.total, score, view.vacant_seats
+        )
         entry.band, entry.tier, entry.move = place.band, place.tier, place.move
 
 
 class GroupSize(msgspec.Struct):
     """A group and its number of ranked members.
 
-    Pass `group` to a page read. `tier` is present for divisions.
+    Pass `group` to a page read. `tier` is present for divisions. In a league, `up` and `down` count
+    the ranks that move, before ties and `min_score` are considered.
     """
 
     group: str
     value: str
     size: int
     tier: str | UnsetType = UNSET
+    up: int | UnsetType = UNSET
+    down: int | UnsetType = UNSET
 
 
 class GroupsAnswer(WindowAnswer):
@@ -141,11 +153,14 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
         sizes, last, view = await group_sizes(
             services.ranks, placed, grouping, after, request.limit
         )
-    groups = []
-    for value, size in sizes:
+    groups, league = [], placed.definition.league(grouping)
+    for value, size, vacant_seats in sizes:
         text = value.decode(errors="replace")
         tier = UNSET if grouping.size is None else tier_of_division(text)
         groups.append(GroupSize(group_text(grouping.name, value), text, size, tier))
+        if league is not None:
+            up, safe = league.lines(text, size + vacant_seats)
+            groups[-1].up, groups[-1].down = min(size, up), max(0, size - safe)
     return GroupsAnswer(
         **about(placed, services.freshness.shown(view.as_of)),
         grouping=grouping.name,

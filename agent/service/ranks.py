@@ -35,7 +35,7 @@ from agent.service.answers import (
     time_text,
 )
 from agent.service.dispatch import RankContext, RankRead, action
-from agent.service.groups import add_bands, is_league, page_group, ranks_within
+from agent.service.groups import add_bands, note_waiting, page_group, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
 from agent.service.services import RankServices
 
@@ -233,6 +233,8 @@ async def member_answer(
     if view.member is None:
         error = _not_ranked(services, placed, member, view.total, group)
         error.previous = before
+        if group is not None:
+            await note_waiting(services, placed, group, member, error)
         raise error
     around = await completed(services, placed, view.entries, details=details)
     add_bands(placed, view, around)
@@ -347,8 +349,6 @@ def _not_ranked(
         error.hint = "the member is banned; its score reappears when the ban is lifted"
     elif services.state.bans.hides(member.encode(), placed.scope):
         error.hint = "the member is disqualified from this window"
-    elif group is not None and is_league(placed, group):
-        error.hint = "a member with a score is seated once the previous window is certified"
     elif placed.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"
     elif others and not placed.counted.series.endless:

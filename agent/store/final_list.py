@@ -206,7 +206,7 @@ class ListReader:
         """A row's places in its groups."""
         return {
             group[0]: rewards.place(
-                group, self.rank_in(group, row), self.index.size(group), row.score
+                group, self.rank_in(group, row), self.index.size(group), row.score, row.vacant_seats
             )
             for group in (row.groups or {}).items()
         }

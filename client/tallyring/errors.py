@@ -138,7 +138,12 @@ class UnknownWindow(Refused):
 
 
 class NotRanked(Refused):
-    """The member has no score in this window."""
+    """The member has no score in this window, or no rank in the requested group."""
+
+    @property
+    def waiting(self) -> bool:
+        """Whether it has a score, and is waiting for a seat in the requested league."""
+        return self.document.get("waiting") is True
 
 
 class NotCertified(Refused):

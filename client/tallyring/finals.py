@@ -13,7 +13,10 @@ from tallyring.errors import refusal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupPlace:
-    """A member's certified place in one group. `group` is NAME:VALUE, such as `country:DE`."""
+    """A member's certified place in one group. `group` is NAME:VALUE, such as `country:DE`.
+
+    vacant_seats: the members of its division that have no row. They count as having finished last.
+    """
 
     group: str
     rank: int
@@ -21,6 +24,7 @@ class GroupPlace:
     band: str | None = None
     tier: str | None = None
     move: Move | None = None
+    vacant_seats: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,12 +173,16 @@ class RevisedResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevisedMember:
-    """A member that "enters" or "leaves", or whose score, band, group or move "changes"."""
+    """A member that "enters" or "leaves", or whose score, band, group or move "changes".
+
+    banned_until: the end of the temporary ban because of which it leaves.
+    """
 
     member: str
     change: str
     before: RevisedResult | None
     after: RevisedResult | None
+    banned_until: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

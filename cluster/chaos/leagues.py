@@ -28,7 +28,7 @@ LEAGUE: Mapping[str, Any] = {
     "tiers": [
         {"name": "bronze", "promote": 1},
         {"name": "silver", "promote": 1, "relegate": 1},
-        {"name": "gold", "relegate": 2},
+        {"name": "gold", "relegate": 2, "size": "all"},
     ],
 }
 PLAYERS = tuple(f"player-{number}" for number in range(12))
@@ -124,7 +124,8 @@ async def _served(url: str) -> Served:
             for row in (await get(f"{board}/windows/{final['window']}/final?limit=100"))["entries"]:
                 place = row["groups"].get("league", {})
                 division = place.get("group", "").partition(":")[2]
-                rows.append((Seated(row["member"], division, row["score"]), place.get("move")))
+                seated = Seated(row["member"], division, row["score"], place.get("vacant_seats", 0))
+                rows.append((seated, place.get("move")))
         for member in PLAYERS:
             served.tiers[member] = (await get(f"{board}/groups/league/tiers/{member}"))["tier"]
     return served

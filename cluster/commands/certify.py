@@ -23,16 +23,23 @@ from cluster.commands.terminal import Table, safe, say, show_table
 @click.option(
     "--revise", is_flag=True, help="Certify a new version with late changes and disqualifications."
 )
+@click.option(
+    "--current-rules",
+    is_flag=True,
+    help="Revise with the board's present bands and groupings, not the certified ones.",
+)
 @click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @api_options
-def certify(
+def certify(  # noqa: PLR0913 -- one per option
     api: Api,
+    *,
     board: str | None,
     window: str | None,
     every: bool,
     without: tuple[str, ...],
     reason: str,
     revise: bool,
+    current_rules: bool,
     dry_run: bool,
 ) -> None:
     """Revise a closed WINDOW of BOARD, or certify it without unreachable agents.
@@ -41,6 +48,8 @@ def certify(
     With --dry-run, it lists whose certified result would change, and exits with 1 if the request
     would be rejected. With --all, it reports each window and exits with 1 if any of them failed.
     """
+    if current_rules and not revise:
+        raise click.UsageError("--current-rules requires --revise")
     if every:
         if window is not None or revise:
             raise click.UsageError("--all cannot be combined with WINDOW or --revise")
@@ -52,6 +61,7 @@ def certify(
         raise click.UsageError("specify BOARD and WINDOW, or --all")
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
     body = {"without": list(without), "reason": reason, "revise": revise}
+    body |= {"current_rules": True} if current_rules else {}  # older agents reject the field
     answer = api.send("POST", path, body, {"dry_run": "true"} if dry_run else {})
     while (changes := answer.get("changes")) and not changes["ready"]:
         click.echo("comparing the standings ...", err=True)
@@ -80,9 +90,9 @@ def _show_changes(changes: dict[str, Any]) -> None:
             title += f"; the best {changes['shown_max']} are listed"
         table = Table("member", "", "certified", "revised", title=title)
         for row in changes["members"]:
-            table.add_row(
-                safe(row["member"]), row["change"], _result(row["before"]), _result(row["after"])
-            )
+            after = f"banned until {row['banned_until']}" if "banned_until" in row else ""
+            after = after or _result(row["after"])
+            table.add_row(safe(row["member"]), row["change"], _result(row["before"]), after)
         show_table(table)
     else:
         say("no member would enter, leave or change")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from agent.boards.final_rewards import Group, GroupPlace, GroupRanks, Rewards, group_of
-from agent.finals.export_lines import HeaderLine, RowLine
+from agent.finals.export_lines import HeaderLine, RowLine, vacant_seats_in
 
 
 class Places:
@@ -32,7 +32,11 @@ class Places:
             if is_whole:
                 total = self._totals.setdefault(group, place.total or 0)
                 expected = rewards.place(
-                    group, self._ranks.add(group, line.rank), total, line.score
+                    group,
+                    self._ranks.add(group, line.rank),
+                    total,
+                    line.score,
+                    vacant_seats_in(line),
                 )
             if place != expected:
                 raise ValueError(f"the rank, total, band or move in {place.group!r} is wrong")

@@ -14,7 +14,8 @@ TIER_OPTION = click.option(
     "tiers",
     multiple=True,
     help="Tier of a league, for example 'silver,promote=7,relegate=5'; repeat from the lowest to"
-    " the highest. Add group=NAME if several groupings have a size.",
+    " the highest. size=all makes a tier one table. Add group=NAME if several groupings have a"
+    " size.",
 )
 
 
@@ -28,8 +29,8 @@ def add_tiers(definition: dict[str, Any], texts: Iterable[str]) -> None:
             field, _, value = (part.strip() for part in setting.partition("="))
             if field == "group":
                 groupings = [each for each in groupings if each["name"] == value]
-            elif value.isdecimal():
-                tier[field] = int(value)
+            elif value.isdecimal() or (field, value) == ("size", "all"):
+                tier[field] = int(value) if value.isdecimal() else value
             else:
                 hint = "for example --tier silver,promote=7,relegate=5"
                 raise CommandError(f"--tier: {setting!r} is not NAME=NUMBER", hint)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from typing import NamedTuple
 
@@ -17,9 +17,10 @@ from agent.boards.final_rows import FinalRow, ListHeader, Ranked
 from agent.boards.finals import Certificate, Final, Step, kind_in
 from agent.crdt.slot import Kind
 from agent.finals.deadline import with_deadline
+from agent.finals.drafting import merged_list
 from agent.finals.expired_bans import expired_bans_in
 from agent.finals.parts import basis_of
-from agent.finals.standings import Ordered, Summed, merged_list, summed
+from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import (
     Copied,
     CopyStandings,
@@ -52,18 +53,21 @@ Told = Callable[[str, bytes, bytes], None]
 """(what, a window's space, a hash): what the run's judge is told of: copied, frozen."""
 
 
-class _Sorted(NamedTuple):
+class Sorted(NamedTuple):
+    """The members of a window in one shard, best first."""
+
     basis: bytes
     summed: Summed
     members: list[Ranked]
 
 
-def _sorted(shard: SimulatedAgent, space: bytes) -> _Sorted:
+def sorted_shard(shard: SimulatedAgent, space: bytes) -> Sorted:
+    """Sort a window's members in one shard."""
     placed = shard.state.catalog.placed(space)
     if placed is None:
-        return _Sorted(basis_of(None), Summed(0, 0, 0), [])
+        return Sorted(basis_of(None), Summed(0, 0, 0), [])
     with closing(Ordered(shard.disk.snapshot(), placed, shard.state, unpaced)) as ordered:
-        return _Sorted(basis_of(placed), ordered.summed, ordered.page(ROWS_MAX))
+        return Sorted(basis_of(placed), ordered.summed, ordered.page(ROWS_MAX))
 
 
 class Mover:
@@ -73,7 +77,7 @@ class Mover:
         source: where chunks of finals are fetched.
         tell: told what was copied and frozen.
         unreachable: the agents that this one cannot reach.
-        on_copy: called with the space, hash and rows of each new list.
+        on_copy: called with the step, hash and rows of each new list.
         others: the other shards of its region; None for one that does not respond.
     """
 
@@ -85,7 +89,7 @@ class Mover:
         tell: Told,
         seen: Counter[str],
         unreachable: Collection[str],
-        on_copy: Callable[[bytes, bytes, list[FinalRow]], None],
+        on_copy: Callable[[CopyStandings, bytes, list[FinalRow]], None],
         others: Sequence[SimulatedAgent | None] = (),
     ) -> None:
         self._agent = agent
@@ -126,7 +130,10 @@ class Mover:
         window, held = progress.pending.setdefault(space, unqueried), disk.lists_of(space)
         others = window.others or ()
         final = with_deadline(final, space, state, progress.now_ms, self._unreachable, others)
-        match next_action(space, window, final, held, state, unreachable=self._unreachable):
+        lost = [each for each in final.hashes - held.keys() if self._source(space, each, 0) is None]
+        match next_action(
+            space, window, final, held, state, unreachable=self._unreachable, lost=lost
+        ):
             case Wait():
                 if final.in_force is None and not gets_final(space, state):
                     progress.pending.pop(space)
@@ -162,13 +169,13 @@ class Mover:
         """Prepare to disqualify the members without a row whose ban has expired."""
         (placed, final, basis), disk = action, self._agent.disk
         expired = dict(expired_bans_in(disk.snapshot(), placed, final, unpaced))
-        rows = rows_on(self._agent, placed.space, basis[0])
-        if expired and rows is None and final.in_force is not None:
-            self._fetch(placed.space, final.in_force)
+        if expired:
+            self._fetch_earlier(placed.space, final)
             if self._its.prepared:
                 return
-        for row in rows or ():
-            expired.pop(row.member or b"", None)
+        for hash_ in final.hashes:
+            for row in rows_on(self._agent, placed.space, hash_) or ():
+                expired.pop(row.member or b"", None)
 
         def write() -> None:
             operation = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
@@ -185,17 +192,18 @@ class Mover:
         agent.disk.keep_lists(space, copy.final.hashes)
         window.copied = {}
         shards = [shard for shard in (agent, *self._others) if shard is not None]
-        sorts = [_sorted(shard, space) for shard in shards]
+        sorts = [sorted_shard(shard, space) for shard in shards]
         if None in self._others or any(each.basis != basis_of(copy.window) for each in sorts):
             return
         if not copy.fits(sum(each.summed.total for each in sorts)):
             return
-        header, merged = merged_list(copy, [each.members for each in sorts])
-        rows = [*merged]
+        base = copy.base and agent.disk.list_of(space, copy.base.hash)
+        with lists.opened(base) if base else nullcontext() as reader:
+            header, merged = merged_list(copy, [each.members for each in sorts], reader, unpaced)
+            rows = [*merged]
         held, _ = lists.written(space, header, rows, copy.state.erased)
-        if copy.window.definition.groups:
-            self.problems += group_problems(agent, space, rows, self._seen)
-        self._on_copy(space, held.hash, rows)
+        self.problems += group_problems(agent, copy, rows, self._seen)
+        self._on_copy(copy, held.hash, rows)
         self._tell("copied", space, held.hash)
 
         def release() -> None:

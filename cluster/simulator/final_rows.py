@@ -13,6 +13,7 @@ import msgspec
 from agent.boards.final_rows import FinalRow
 from agent.crdt.cell import Key, Value
 from agent.finals.standings import differences
+from agent.finals.steps import CopyStandings
 from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 
@@ -20,9 +21,9 @@ from cluster.simulator.agent import SimulatedAgent
 def hash_of(space: bytes, rows: list[FinalRow], rewards: Mapping[str, Any] | None = None) -> bytes:
     """The hash of a final's rows, written down once more."""
     digests = [] if rewards is None else [sha256(msgpack.packb(rewards)).digest()]
-    for rank, score, reached_ms, member, proof, groups, _ in rows:
+    for rank, score, reached_ms, member, proof, groups, _, vacant in rows:
         digest = proof if member is None else sha256(proof + member).digest()
-        fields = [rank, score, reached_ms, digest, *([groups] if groups else [])]
+        fields = [rank, score, reached_ms, digest, *filter(None, (groups, vacant))]
         digests.append(sha256(msgpack.packb(fields)).digest())
     return sha256(b"tallyring final 1" + space + b"".join(digests)).digest()
 
@@ -48,15 +49,22 @@ def group_slots(agent: SimulatedAgent, space: bytes) -> list[bytes]:
 
 
 def group_problems(
-    agent: SimulatedAgent,
-    space: bytes,
-    rows: Iterable[FinalRow],
-    seen: Counter[str],
+    agent: SimulatedAgent, copy: CopyStandings, rows: Iterable[FinalRow], seen: Counter[str]
 ) -> list[str]:
-    """The rows of a copy that is being made have the groups that the cells give."""
+    """A new list has the groups in the cells, except for those that a revision keeps."""
+    space, base = copy.window.space, copy.base and copy.base.hash
     cells, slots, problems = agent.disk.values(), group_slots(agent, space), []
+    names = {slot[1:].decode() for slot in slots}
+    if base is not None and not copy.final.current_rules:
+        names = {*(rewards_on(agent, space, base) or {}).get("groups", ())}
+    certified = {row.member: row.groups for row in (base and rows_on(agent, space, base)) or ()}
     for row in rows:
-        expected = _groups_in(cells, space, row.member or b"", slots)
+        groups = _groups_in(cells, space, row.member or b"", slots)
+        for name, value in (certified.get(row.member) or {}).items():
+            if b"Q" + name.encode() not in slots:
+                seen["certified group kept"] += groups.get(name) != value
+                groups[name] = value
+        expected = {name: value for name, value in groups.items() if name in names}
         seen["group in a final"] += bool(expected)
         if (row.groups or {}) != expected:
             problems.append(f"{agent.name} copies {row.member!r} in {row.groups}, not {expected}")
@@ -118,7 +126,8 @@ def late_problems(
         if standing is not None and not gone.erased(member):
             now[member] = standing.score
     groupings = (rewards_on(agent, space, hash_) or {}).get("groups", {})
-    compared = [slot for slot in group_slots(agent, space) if slot[1:].decode() in groupings]
+    plain_slots = (slot for slot in group_slots(agent, space) if slot.startswith(b"Q"))
+    compared = [slot for slot in plain_slots if slot[1:].decode() in groupings]
     names = [slot[1:].decode() for slot in compared]
     moved = {
         row.member

@@ -22,7 +22,7 @@ from agent.boards.finals import DIGEST_BYTES, Certificate, certifiable
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.space import MARKS_SPACE
 from agent.finals.standings import summed
-from agent.finals.steps import closed_windows
+from agent.finals.steps import CopyStandings, closed_windows
 from agent.replica.final_marks import OverrideFinal
 from agent.store.finals import final_in
 from cluster.simulator import lists, plain
@@ -110,8 +110,9 @@ class Finals:
         reached = {p.name for p in self._places if p.agent and not p.gone and not cut.get(p.index)}
         unreachable = set(agent.state.ring.names()) - reached - {agent.name}
 
-        def on_copy(space: bytes, hash_: bytes, rows: list[FinalRow]) -> None:
-            self.payouts.copied(agent, space, hash_, rows)
+        def on_copy(copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
+            space = copy.window.space
+            self.payouts.copied(copy, hash_, rows)
             if agent.certifying.pending[space].bans is agent.state.bans:
                 self._copy_problems += self._prizes.copied(agent, space, hash_, rows)
 
@@ -139,9 +140,8 @@ class Finals:
         final = final_in(snapshot, space)
         newest = max((version for version, _ in final.certificates), default=0)
         version = max(final.version, newest) + 1
-        agent.run(
-            [OverrideFinal(space, version, without, "it is down", "ops", final.known)], now_ms
-        )
+        terms = "it is down", "ops", final.known, now_ms % 4 == 0  # a quarter use the current rules
+        agent.run([OverrideFinal(space, version, without, *terms)], now_ms)
         self._seen["override"] += 1
         self._seen["override of a final"] += final.in_force is not None
 

@@ -18,6 +18,7 @@ import msgspec
 from agent.boards.final_rows import FinalRow
 from agent.crdt.slot import Kind
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
+from agent.finals.steps import CopyStandings
 from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
 from agent.store.finals import certified_versions, final_in
 from agent.store.schema import DERIVED
@@ -39,19 +40,24 @@ class Payouts:
         self._cursors: dict[str | None, tuple[str, str]] = {}  # with the agent that issued it
         self._received: defaultdict[str | None, set[Version]] = defaultdict(set)
         self._ids: dict[Version, bytes] = {}
+        self._definitions: dict[tuple[bytes, bytes], dict[str, Any]] = {}  # by list
         self._expected: dict[tuple[bytes, bytes], list[dict[str, Any]]] = {}
 
-    def copied(
-        self, agent: SimulatedAgent, space: bytes, hash_: bytes, rows: list[FinalRow]
-    ) -> None:
-        """Note which bands and places the rows of a new copy must have, by the board as it is."""
-        placed = agent.state.catalog.placed(space)
-        assert placed is not None
-        if not placed.definition.bands:
+    def copied(self, copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
+        """Note which bands and places a new copy must have. A revision keeps the definition."""
+        space, definition = copy.window.space, msgspec.to_builtins(copy.window.definition)
+        if copy.base is not None and not copy.final.current_rules:
+            certified = self._definitions[space, copy.base.hash]
+            self._seen["revision keeps changed bands"] += certified.get("bands") != definition.get(
+                "bands"
+            )
+            definition = certified
+        self._definitions[space, hash_] = definition
+        if not definition.get("bands"):
             return
         ranks = {str(number): row.rank for number, row in enumerate(rows)}
         groups = {str(number): row.groups or {} for number, row in enumerate(rows)}
-        expected = expected_rewards(msgspec.to_builtins(placed.definition), ranks, groups)
+        expected = expected_rewards(definition, ranks, groups)
         self._expected[space, hash_] = [*expected.values()]
 
     def read(self, agent: SimulatedAgent, event: ReadFeed) -> list[str]:

@@ -32,7 +32,11 @@ WEIGHTS = {
     "lift": 1,
     "erase": 2,
 }
-TIERS = (Tier("low", promote=1), Tier("middle", promote=1, relegate=1), Tier("top", relegate=3))
+TIERS = (
+    Tier("low", promote=1),
+    Tier("middle", promote=1, relegate=1, size=2),
+    Tier("top", relegate=3, size="all"),
+)
 LEAGUE = Grouping("league", 3, tiers=TIERS, min_score=2)
 COUNTRY = Grouping("country", lock=True)
 LEAGUE_WEIGHTS = WEIGHTS | {"write": 60, "tier": 3, "country": 10, "override": 2, "ban": 4}

@@ -7,6 +7,7 @@ import pytest
 from agent.finals import parts, steps
 from agent.finals.leagues.keeper import Keeper
 from cluster.simulator import simulate
+from cluster.simulator.shards import leagues
 
 pytestmark = pytest.mark.slow
 
@@ -22,6 +23,12 @@ SITUATIONS = {
     "split with final standings",
     "erase done",
     "window expired",
+    "vacant seat",
+    "undivided tier",
+    "member seated after certification",
+    "dry run: a member enters",
+    "dry run: a member leaves",
+    "dry run: a member changes",
 }
 
 
@@ -49,9 +56,17 @@ def ignore_replaced_lists(monkeypatch):
     monkeypatch.setattr(Keeper, "_apply", only_current)
 
 
+def seat_only_in_revisions(monkeypatch):
+    monkeypatch.setattr(leagues._Process, "late_windows", lambda _: ())
+
+
 @pytest.mark.parametrize(
     ("mistake", "seed", "problem"),
-    [(certify_without_seats, 501, "has no seat"), (ignore_replaced_lists, 504, "not in")],
+    [
+        (certify_without_seats, 501, "has no seat"),
+        (ignore_replaced_lists, 504, "not in"),
+        (seat_only_in_revisions, 501, "the dry run gives"),
+    ],
 )
 def test_a_mistake_is_detected(monkeypatch, mistake, seed, problem):
     mistake(monkeypatch)

@@ -7,8 +7,8 @@ from itertools import chain, count
 import pytest
 
 from agent.boards.finals import Final
+from agent.finals.drafting import merged_list
 from agent.finals.expiry import shared_expiry
-from agent.finals.standings import merged_list
 from agent.store import split
 from cluster.simulator import certifying, simulate
 from cluster.simulator.events import START_MS, ShardStep
@@ -152,8 +152,8 @@ def without_other_windows(*arguments):
     return shared_expiry(*arguments)._replace(windows=())
 
 
-def concatenated(copy, shards):
-    return merged_list(copy, [chain(*shards)])
+def concatenated(copy, shards, *arguments):
+    return merged_list(copy, [chain(*shards)], *arguments)
 
 
 FAULTS = {

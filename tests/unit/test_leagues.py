@@ -9,6 +9,7 @@ from tallyring import RankedEntry
 from tallyring.redis.leagues import in_league
 
 from agent.boards.definition import Definition, check, to_body
+from agent.boards.erasures import seat_pseudonym
 from agent.boards.final_rewards import Rewards
 from agent.boards.finals import rewards_in
 from agent.boards.leagues import leagues_of
@@ -16,10 +17,12 @@ from agent.crdt import tier
 from agent.entry import Entry
 from agent.errors import Refused
 from agent.replica.board_changes import Define, Reset
-from agent.replica.features import FEATURES, LEAGUES
+from agent.replica.collection import DeleteCells
+from agent.replica.features import FEATURES, LEAGUES, SEATS
 from agent.replica.leagues import ApplyMoves, OpenSeating, SeatMembers, SetTiers
 from agent.replica.moderation import Erase
 from agent.replica.ring_changes import Announce
+from agent.shards import shard_of
 from cluster.expected_leagues import Seated, expected_moves
 from tests.unit.core_agents import DAY_MS, KEY_16, NOW_MS, TODAY, check_equal, meet, refusal, three
 from tests.unit.test_groups import groups_of
@@ -54,6 +57,8 @@ def tier_of(agent, member="m", window=TODAY):
         ({"tiers": TIERS[:2]}, {}, r"tiers\[1\].promote"),
         ({"tiers": TIERS[1:]}, {}, r"tiers\[0\].relegate"),
         ({"size": 11}, {}, r"tiers\[1\]: promote and relegate"),
+        ({"tiers": [{"name": "a", "size": 1}]}, {}, r"tiers\[0\].size: expected 2 to"),
+        ({"tiers": [TIERS[0] | {"size": 9}, TIERS[2]]}, {}, r"tiers\[0\]: promote and relegate"),
         ({"lock": True}, {}, "lock"),
         ({"min_score": 0.5}, {}, "min_score"),
         ({"window": "all"}, {}, "window"),
@@ -73,18 +78,26 @@ def test_example_needs_a_third_of_a_definition():
 
 @pytest.mark.parametrize(("low", "shared"), [*product((False, True), repeat=2)])
 def test_agent_and_direct_reader_move_members_like_the_oracle(low, shared):
-    league, random = LEAGUE | {"min_score": 0.3}, Random(1)
+    tiers = [
+        TIERS[0] | {"size": 20},
+        TIERS[1],
+        TIERS[1] | {"name": "elite", "size": "all"},
+        TIERS[2],
+    ]
+    league, random = LEAGUE | {"min_score": 0.3, "tiers": tiers}, Random(1)
     rewards = rewards_in(defined(league, order="low" if low else "high", decimals=1))
     published = msgspec.to_builtins(rewards.league("league"))
-    for name, total in product(("bronze", "silver", "gold"), range(1, 33)):
+    divisions = "bronze/1-1", "silver/1-1", "elite/all", "gold/1-1"
+    for division, total, vacant in product(divisions, range(1, 33), (0, 2)):
+        name = division.partition("/")[0]
         scores = sorted((random.randrange(7) for _ in range(total)), reverse=not low)
-        rows = [Seated(str(at), f"{name}/1-1", score / 10) for at, score in enumerate(scores)]
+        rows = [Seated(str(at), division, score / 10, vacant) for at, score in enumerate(scores)]
         moves = expected_moves(league, rows, shared=shared, low=low)
         for at, score in enumerate(scores):
             rank = 1 + (scores.index(score) if shared else at)
-            place = rewards.place(("league", f"{name}/1-1"), rank, total, score)
+            place = rewards.place(("league", division), rank, total, score, {"league": vacant})
             entry = RankedEntry(rank=rank, member="m", score=score / 10)
-            direct = in_league(entry, published, place.group, total)
+            direct = in_league(entry, published, place.group, total, total + vacant)
             band = "champion" if (name, rank) == ("gold", 1) else None
             assert (place.tier, place.move, place.band or None) == (name, moves[str(at)], band)
             assert (direct.tier, direct.move, direct.band) == (name, moves[str(at)], band)
@@ -93,8 +106,32 @@ def test_agent_and_direct_reader_move_members_like_the_oracle(low, shared):
 def test_partly_filled_divisions_scale_their_moves():
     league = rewards_in(defined()).league("league")
     for total, up, down in ((30, 7, 5), (9, 2, 1), (7, 1, 1), (1, 1, 0)):
-        moves = [league.move("silver", rank, total, 1) for rank in range(1, total + 1)]
+        moves = [league.move("silver/1-1", rank, total, 1) for rank in range(1, total + 1)]
         assert moves == ["up"] * up + [None] * (total - up - down) + ["down"] * down
+
+
+def test_undivided_tier_promotes_before_it_relegates_and_keeps_its_winner():
+    tiers = [TIERS[0], TIERS[1] | {"promote": 2, "size": "all"}, TIERS[2] | {"size": "all"}]
+    league = rewards_in(defined(LEAGUE | {"tiers": tiers})).league("league")
+
+    def moves(division, total):
+        return [league.move(division, rank, total, 1) for rank in range(1, total + 1)]
+
+    assert moves("silver/all", 100) == ["up"] * 2 + [None] * 93 + ["down"] * 5
+    assert moves("silver/all", 4) == ["up", "up", "down", "down"]
+    assert moves("gold/all", 3) == [None, "down", "down"]
+
+
+def test_seat_in_a_certified_window_follows_the_tier_only_if_it_was_given_late():
+    a, *_ = three(defined())
+    (league,), today = leagues_of(a.board("b")), a.window("b", "day")
+    a.write("b", Entry("m", add=1))
+    a.must(SeatMembers(league, today, [b"late"], is_certified=True))
+    promoted = tier.certified(today.start_ms, 1, bytes(32), "silver", is_listed=True)
+    progress = tier.progress_key(league.space, "league", TODAY, 1, bytes(32), bytes(32))
+    a.must(ApplyMoves({league.tier_key(name): promoted for name in (b"m", b"late")}, progress, 1))
+    a.must(SeatMembers(league, today, [b"m", b"late"], is_certified=True))
+    assert (tier_of(a), tier_of(a, "late")) == ("bronze", "silver")
 
 
 def test_stored_forms_are_frozen():
@@ -136,6 +173,20 @@ def test_set_tier_reseats_rejects_unknown_tiers_and_ends_with_erasure_or_reset()
     a.must(Reset("b", None))
     a.write("b", Entry("m", add=1))
     assert tier_of(a) == "bronze"
+
+
+def test_erased_member_leaves_one_nameless_seat_in_its_shard():
+    a, b, c = agents = three(defined())
+    a.write("b", Entry("m", add=4))
+    meet(a, b, c)
+    space, slot = a.space("b", TODAY), leagues_of(a.board("b"))[0].grouping.slot
+    division = groups_of(a, "m", TODAY)["league"]
+    for agent in a, b:
+        agent.must(Erase(b"m", KEY_16), DeleteCells(((space, b"m", slot),)))
+    meet(*agents)
+    name = seat_pseudonym(b"m")
+    assert groups_of(c, name.decode(), TODAY) == {"league": division}
+    assert (name.startswith(b"~erased:"), shard_of(name, 64)) == (True, shard_of(b"m", 64))
 
 
 def test_lock_keeps_the_first_group_of_each_window():
@@ -190,6 +241,14 @@ def test_entry_with_only_groups_gives_no_score_and_no_seat(rule):
     assert a.refused("b", Entry("gone", groups={"country": "DE"})).code == "member_erased"
     for invalid in (Entry("", groups={"country": "DE"}), Entry("m", groups={})):
         assert a.refused("b", invalid).code == "malformed"
+
+
+def test_older_agents_block_the_size_of_a_tier():
+    a, b, _ = three(defined())
+    b.must(Announce("b", "http://b", features=FEATURES - {SEATS}))
+    meet(a, b)
+    league = LEAGUE | {"tiers": [{"name": "only", "size": "all"}]}
+    assert refusal(a, Define("b", defined(league))).code == "feature_unsupported"
 
 
 def test_older_agents_block_tiers_and_lock():

@@ -65,7 +65,7 @@ class Problem(msgspec.Struct):
     nothing was stored and false if the outcome is unknown. `errors` lists the rejected entries of a
     batch. `total` is the window's member count for `not_ranked`, and 0 if a window has no final
     standings because it is empty. `previous` is the member's rank in the previous window, if
-    requested.
+    requested. `waiting` is true if it has a score, but no seat in the requested league yet.
     """
 
     type: str
@@ -78,6 +78,7 @@ class Problem(msgspec.Struct):
     errors: list[EntryProblem] | msgspec.UnsetType = msgspec.UNSET
     total: int | msgspec.UnsetType = msgspec.UNSET
     previous: PreviousRank | msgspec.UnsetType | None = msgspec.UNSET
+    waiting: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.json.Encoder().encode
@@ -93,7 +94,7 @@ def problem_of(error: Exception) -> Problem:
             if isinstance(error, NotFound) and error.total is not None:
                 problem.total = error.total
             if isinstance(error, NotRanked):
-                problem.previous = error.previous
+                problem.previous, problem.waiting = error.previous, error.waiting
             return problem
         case Indefinite():
             hint = (

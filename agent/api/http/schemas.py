@@ -14,7 +14,7 @@ import msgspec
 
 from agent.api.http.problem import Problem
 from agent.boards.definition import Order, Results, Rule, Ties
-from agent.boards.tiers import Move
+from agent.boards.tiers import Move, TierSize
 from agent.boards.windows.series import Weekday
 from agent.entry import DecimalAmount, Score, Time
 from agent.service.answers import PageAnswer
@@ -34,6 +34,7 @@ _SHARED: dict[str, tuple[Any, str]] = {
         "The value of an entry: a number, or an object with a number per column.",
     ),
     "Timestamp": (Time, "RFC 3339 with an offset, or Unix milliseconds."),
+    "TierSize": (TierSize, "The number of members in a division, or `all` for one table."),
     # The generated C# client cannot omit an optional enum unless it has a name.
     "Rule": (Rule, "How a board combines entries into a score."),
     "Order": (Order, "Whether high or low scores rank first."),

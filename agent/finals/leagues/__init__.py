@@ -6,5 +6,6 @@
     loop.py      runs the keeper in an agent
 
 Every shard works on its own members. A seat follows its member's tier until the window is
-certified, so a seat that was taken on outdated knowledge is replaced.
+certified, so a seat that was taken on outdated knowledge is replaced. Afterwards only members that
+are late get seats, which follow their tiers until a revision lists them.
 """

@@ -8,12 +8,16 @@ each league, a turn therefore:
 3. searches those windows for members that need a seat, if anything may have left some;
 4. reports the closed windows without any, for which certification waits (`State.seated`).
 
+Certified windows are searched too while they have late members, so that a dry run finds the seats
+that its revision will have.
+
 Only step 1 has to be resumed after a crash. A new process searches again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
@@ -25,7 +29,7 @@ from agent.crdt import tier
 from agent.crdt.cell import Key, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
-from agent.errors import TallyringError
+from agent.errors import TallyringError, Unavailable
 from agent.finals.leagues.moves import Decision, Moves, MovesQuery
 from agent.finals.leagues.seats import Unseated, scored_after, scored_among, unseated
 from agent.finals.steps import gets_final, is_closed
@@ -64,6 +68,9 @@ class Host(Protocol):
     def unreachable(self) -> Collection[str]:
         """The peers whose writes do not arrive."""
 
+    def late_windows(self) -> Collection[bytes]:
+        """The certified windows that may have members without a seat."""
+
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """Run a function over a snapshot."""
 
@@ -97,6 +104,7 @@ class _Progress:
     upcoming: the current window, or else the next.
     windows: the spaces with cells. changed: members whose tier or score an administrator has set.
     searches: by space; replaced by an empty one when they may have missed a member.
+    due: the windows to search, each with its decision if it is certified.
     """
 
     league: BoardLeague
@@ -106,6 +114,7 @@ class _Progress:
     windows: set[bytes] = field(default_factory=set)
     changed: set[bytes] = field(default_factory=set)
     searches: dict[bytes, _Search] = field(default_factory=dict)
+    due: dict[bytes, Decision | None] = field(default_factory=dict)
 
 
 class Keeper:
@@ -120,6 +129,7 @@ class Keeper:
         self._catalog: Catalog | None = None
         self._seen = host.state()
         self._agents: set[str] = set()
+        self._late: set[bytes] = set()
         self.is_due, self._is_waiting = True, False  # it waits for what no commit announces
         self._find_leagues(self._seen.catalog)
 
@@ -127,6 +137,20 @@ class Keeper:
     def has_leagues(self) -> bool:
         """Whether any board has one."""
         return bool(self._leagues)
+
+    def has_seated(self, space: bytes) -> bool | None:
+        """Whether all members of a late window have seats; None if the last turn could not look."""
+        searches = [
+            progress.searches.get(space)
+            for progress in self._leagues.values()
+            if space in progress.windows
+        ]
+        if None in searches:
+            return None
+        state = self._host.state()
+        return not any(
+            each.others or changed_since(state, space, each.lsn) for each in searches if each
+        )
 
     def _find_leagues(self, catalog: Catalog) -> None:
         known, self._leagues, self._catalog = self._leagues, {}, catalog
@@ -183,7 +207,9 @@ class Keeper:
             upcoming = progress.league.counted.series.upcoming(self._host.now_ms())
             self.is_due |= upcoming != progress.upcoming
             progress.upcoming = upcoming
-        self._agents = agents
+        late = {*self._host.late_windows()}
+        self.is_due |= not late <= self._late
+        self._agents, self._late = agents, late
         if not self.is_due and not self._is_waiting:
             return
         self.is_due = self._is_waiting = False
@@ -210,24 +236,28 @@ class Keeper:
         self._is_waiting |= any(each.lacks_lists for each in decisions)
         progress.after = league.counted.prefix + collected.encode()
         progress.windows = {*await host.read(lambda snapshot: snapshot.spaces_of(league.prefix))}
-        windows = self._undecided(progress, {each.current.space: each for each in decisions})
+        decided = {each.current.space: each for each in decisions}
+        windows = self._undecided(progress, decided)
         changed, progress.changed = sorted(progress.changed), set()
-        spaces = {*map(league.counted.space_of, windows)}
-        progress.searches = {at: each for at, each in progress.searches.items() if at in spaces}
-        if (newest := windows[-1] if windows else progress.upcoming) is not None:
+        progress.due = {space: decided.get(space) for space in windows}
+        progress.searches = {at: each for at, each in progress.searches.items() if at in windows}
+        uncertified = (window for space, window in windows.items() if space not in decided)
+        if (newest := next(uncertified, progress.upcoming)) is not None:
             await host.submit(OpenSeating(league, newest.start_ms))
-        for window in windows:
-            await self._seat(progress, window, changed)
+        for space, window in reversed(windows.items()):
+            await self._seat(progress, window, () if space in decided else changed)
 
-    def _undecided(self, progress: _Progress, decisions: dict[bytes, Decision]) -> list[Window]:
-        """The windows that are being revised, up to and including the first uncertified one."""
-        state, windows = self._host.state(), []
+    def _undecided(
+        self, progress: _Progress, decisions: dict[bytes, Decision]
+    ) -> dict[bytes, Window]:
+        """The late windows and those being revised, and then the first uncertified one."""
+        state, windows = self._host.state(), {}
         for space in sorted(progress.windows):
             placed, decision = state.catalog.placed(space), decisions.get(space)
             if placed is None or not gets_final(space, state):
                 continue
-            if decision is None or decision.is_revising:
-                windows.append(placed.window)
+            if decision is None or decision.is_revising or space in self._late:
+                windows[space] = placed.window
             if decision is None:
                 break
         return windows
@@ -244,7 +274,7 @@ class Keeper:
         value = partial(tier.certified, window.end_ms, version, current.hash)
         while (done := max(done, await host.read(partial(_rows_applied, key)))) < source.members:
             query = MovesQuery(source, name, done, self._page_rows, host.shard, host.shards)
-            rows, done = await host.moves(query)
+            rows, done, _ = await host.moves(query)
             for start in range(0, len(rows) or 1, SLICE_MEMBERS):
                 end = start + SLICE_MEMBERS
                 tiers = {
@@ -262,14 +292,11 @@ class Keeper:
         host, league, state = self._host, progress.league, self._host.state()
         space = league.counted.space_of(window)
         closed, last = is_closed(space, state.agent, state), progress.searches.get(space)
-        if last is not None and not closed:
+        if last is not None and not closed and progress.due[space] is None:
             for start in range(0, len(changed), SLICE_MEMBERS):
                 some = changed[start : start + SLICE_MEMBERS]
-                await self._seat_own(
-                    league,
-                    window,
-                    await host.read(partial(self._among, league, window, some)),
-                )
+                members = await host.read(partial(self._among, league, window, some))
+                await self._seat_own(SeatMembers(league, window, members.own))
         elif last is None or not last.is_closed or changed or changed_since(state, space, last.lsn):
             await self._search(progress, window, self._agents)
         elif last.others:
@@ -290,23 +317,34 @@ class Keeper:
     async def _search(self, progress: _Progress, window: Window, agents: Collection[str]) -> None:
         league, searches, state = progress.league, progress.searches, self._host.state()
         space, others = league.counted.space_of(window), 0
+        decision = progress.due[space]
+        is_certified = decision is not None
 
         def page(after: bytes, snapshot: Snapshot) -> tuple[Unseated, bytes | None]:
             members, last = scored_after(snapshot, league, space, after)
-            return unseated(snapshot, league, window, members, agents), last
+            return unseated(
+                snapshot, league, window, members, agents, is_certified=is_certified
+            ), last
 
         searches.pop(space, None)
-        after: bytes | None = b""
+        after = b"" if decision is None or await self._was_played(league, decision) else None
         while after is not None:
             members, after = await self._host.read(partial(page, after))
             others += members.others
-            await self._seat_own(league, window, members)
+            await self._seat_own(SeatMembers(league, window, members.own, is_certified))
         closed = is_closed(space, state.agent, state)
         searches[space] = _Search(state.lsn, closed, others, self._host.steady_s())
 
-    async def _seat_own(self, league: BoardLeague, window: Window, members: Unseated) -> None:
-        if members.own:
-            await self._host.submit(SeatMembers(league, window, members.own))
+    async def _was_played(self, league: BoardLeague, decision: Decision) -> bool:
+        """Whether a window was certified with a league. The revision of a lost list has it."""
+        with suppress(Unavailable):
+            query = MovesQuery(decision.current, league.grouping.name, 0, 0, 0, 1)
+            return (await self._host.moves(query)).has_league
+        return True
+
+    async def _seat_own(self, seating: SeatMembers) -> None:
+        if seating.members:
+            await self._host.submit(seating)
         await self._host.rest()
 
     async def _report_seated(self) -> None:
@@ -316,6 +354,8 @@ class Keeper:
             for (_, name), progress in self._leagues.items()
             for space, search in progress.searches.items()
             if search.is_closed and not search.others
+            # A revision waits for a turn that knows of it, and so of all earlier ones.
+            if (decision := progress.due[space]) is None or decision.is_revising
         }
         if seated != self._host.state().seated:
             await self._host.submit(MarkSeated(seated))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import TypeVar
 
-from agent.background_loop import BackgroundLoop
+from agent.background_loop import BackgroundLoop, is_set_within
 from agent.errors import Unavailable
 from agent.finals.leagues.keeper import Keeper
 from agent.finals.leagues.moves import Decision, Moves, MovesQuery, decisions_in, moves_in
@@ -27,6 +27,8 @@ from agent.store.reads import Snapshot
 Result = TypeVar("Result")
 
 CHECK_S = 1.0  # for unreachable peers; only while a board has a league
+SEATING_WAIT_S = 3.0  # below the timeout of calls between shards
+PREVIEWED_S = 60.0  # for which a previewed window counts as late
 
 SHARD_DECISIONS: ShardCall[tuple[bytes, bytes], list[Decision]]
 SHARD_DECISIONS = ShardCall("league_decisions", tuple[bytes, bytes], list[Decision])
@@ -38,6 +40,7 @@ class Leagues:
 
     Args:
         readers: of its own.
+        late: returns the certified windows whose live standings differ in this shard.
     """
 
     def __init__(
@@ -48,9 +51,12 @@ class Leagues:
         supply: Supply,
         now_ms: Callable[[], int],
         unreachable: Callable[[], Collection[str]],
+        late: Callable[[], Collection[bytes]],
     ) -> None:
         self._queue, self._readers, self._shards, self._supply = queue, readers, shards, supply
-        self._now_ms, self._unreachable = now_ms, unreachable
+        self._now_ms, self._unreachable, self._late = now_ms, unreachable, late
+        self._previewed_s: dict[bytes, float] = {}
+        self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
         self._lists, self._pace = readers.store.lists, Pace()
         self._surveyed: object = None
@@ -74,11 +80,30 @@ class Leagues:
             self._surveyed, self._keeper.is_due = now, True
             self._loop.wake()
 
+    async def has_seated(self, space: bytes) -> bool:
+        """Wait briefly until a certified window's late members in this shard have their seats.
+
+        Raises:
+            Unavailable: they cannot be seated now, so a revision would wait too.
+        """
+        self._previewed_s[space], self._keeper.is_due = time.monotonic(), True
+        self._loop.wake()
+        if not await is_set_within(self._next_turn, SEATING_WAIT_S):
+            return False
+        if (has_seated := self._keeper.has_seated(space)) is None:
+            cause = self._loop.error or "an earlier window is not certified"
+            raise Unavailable("busy", f"late members cannot be seated: {cause}")
+        return has_seated
+
     async def _turn(self) -> float | None:
-        if not self._keeper.has_leagues:
-            return None
-        self._pace = Pace()
-        await self._keeper.turn()
+        ended, self._next_turn = self._next_turn, asyncio.Event()
+        try:
+            if not self._keeper.has_leagues:
+                return None
+            self._pace = Pace()
+            await self._keeper.turn()
+        finally:
+            ended.set()
         return CHECK_S
 
     def state(self) -> State:
@@ -96,6 +121,12 @@ class Leagues:
     def unreachable(self) -> Collection[str]:
         """See `Host`."""
         return self._unreachable()
+
+    def late_windows(self) -> Collection[bytes]:
+        """See `Host`. A comparison can lag, and ignores banned members, so previews count too."""
+        since_s = time.monotonic() - PREVIEWED_S
+        self._previewed_s = {space: at for space, at in self._previewed_s.items() if at > since_s}
+        return {*self._late(), *self._previewed_s}
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """See `Host`."""

@@ -54,6 +54,7 @@ class Moves(NamedTuple):
 
     rows: list[Moved]
     end: int
+    has_league: bool = True
 
 
 def decisions_in(
@@ -80,7 +81,7 @@ def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
     rewards, rows = reader.summary.header.rewards, []
     league = None if rewards is None else rewards.league(query.grouping)
     if rewards is None or league is None:
-        return Moves([], query.held.members)
+        return Moves([], query.held.members, has_league=False)
     numbers = reader.numbers(None, query.offset, query.limit)
     for number in numbers:
         if number % PACE_ROWS == 0:
@@ -90,7 +91,7 @@ def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
         if division and row.member and shard_of(row.member, query.shards) == query.shard:
             group = query.grouping, division
             rank, total = reader.rank_in(group, row), reader.index.size(group)
-            place = rewards.place(group, rank, total, row.score)
+            place = rewards.place(group, rank, total, row.score, row.vacant_seats)
             played = place.tier or ""
             rows.append(Moved(number, row.member, played, league.after(played, place.move or None)))
     return Moves(rows, query.offset + len(numbers))

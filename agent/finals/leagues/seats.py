@@ -54,6 +54,8 @@ def unseated(
     window: Window,
     members: Sequence[bytes],
     agents: Collection[str],
+    *,
+    is_certified: bool = False,
 ) -> Unseated:
     """Divide the members without the right seat among `agents`, which include this one.
 
@@ -65,7 +67,8 @@ def unseated(
     values = snapshot.values_of(key for pair in keys for key in pair)
     own, others = [], 0
     for member, (seat_key, tier_key) in zip(members, keys, strict=True):
-        due = league.due_tier(window, values.get(tier_key), values.get(seat_key))
+        cells = values.get(tier_key), values.get(seat_key)
+        due = league.due_tier(window, *cells, is_certified=is_certified)
         if due is None or state.erased.closed(member):
             continue
         owners: list[str] = []

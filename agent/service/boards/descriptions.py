@@ -169,6 +169,13 @@ def _warnings(definition: Definition) -> list[str]:
         warnings += band_warnings(grouping.bands or (), f"groups[{index}].bands")
         for at, tier in enumerate(grouping.tiers or ()):
             warnings += band_warnings(tier.bands or (), f"groups[{index}].tiers[{at}].bands")
+        divided = (tier for tier in grouping.tiers or () if tier.size != "all")
+        if names := ", ".join(repr(tier.name) for tier in divided if tier.bands or grouping.bands):
+            warnings.append(
+                f"groups[{index}]: every division of {names} awards the bands, however few members"
+                " it has, and each shard of each agent fills its own. To award them once per tier,"
+                " give the tier the size 'all'"
+            )
     return warnings
 
 

@@ -6,17 +6,15 @@ others still have to agree on the same standings.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.catalog import BoardWindow
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.final_rows import ListHeader
-from agent.boards.finals import certifiable, override_body, rewards_in
-from agent.boards.leagues import leagues_of
+from agent.boards.finals import certifiable, rewards_in
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
@@ -91,11 +89,15 @@ class OverrideAnswer(msgspec.Struct):
 
 
 class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The regions or agents to exclude, and why. Set `revise` to replace a certified version."""
+    """The regions or agents to exclude, and why. Set `revise` to replace a certified version.
+
+    current_rules: revise with the board's present bands and groupings, not the certified ones.
+    """
 
     without: Annotated[list[str], msgspec.Meta(max_length=WITHOUT_MAX)] = []
     reason: str = ""
     revise: bool = False
+    current_rules: bool = False
 
 
 class CertifyWindow(FinalRequest):
@@ -124,15 +126,12 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
         checked_reason(options.reason),
         context.caller.name[:BY_CHARACTERS_MAX],
         final.known,
+        options.current_rules,
     )
-    override_body(override.without, override.reason, override.by, override.known)  # its size
+    override.body()  # checks its size
     answer = _answer(services, requested, others, override, regions, dry_run=dry_run)
     current = await _current_header(services, requested)
-    if current and requested.placed and current.rewards != rewards_in(requested.placed.definition):
-        answer.says.append(
-            f"the board's bands or groupings have changed; version {override.version} uses the new"
-            " ones"
-        )
+    answer.says += _rule_notes(requested, current, override)
     try:
         _check(services, requested, others, override.without, regions, options)
     except Refused as refused:
@@ -144,24 +143,37 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
         answer.refuses = None
         if final.in_force is not None:
             answer.changes = current and await revision_changes(
-                services, requested, request.comparison
+                services, requested, request.comparison, current_rules=options.current_rules
             )
-            if answer.changes and requested.placed:
-                answer.says += _unseated_notes(requested.placed, answer.changes)
+            answer.says += _ban_notes(answer.changes) if answer.changes else ()
     else:
         await services.queue.submit(override)
     return answer
 
 
-def _unseated_notes(placed: BoardWindow, changes: RevisionChanges) -> list[str]:
-    """A revision first seats the members that have no seat, which a preview cannot do."""
-    return [
-        f"some members have no seat in {name!r} yet; the revision seats them, so their bands and"
-        " moves, and those of their divisions, are not shown"
-        for league in leagues_of(placed.board)
-        if placed.space.startswith(league.prefix) and (name := league.grouping.name)
-        if any(each.after and name not in (each.after.groups or ()) for each in changes.members)
-    ]
+def _rule_notes(
+    requested: RequestedFinal, current: ListHeader | None, override: OverrideFinal
+) -> Iterator[str]:
+    """Say which bands and groupings a revision uses, if there is a choice."""
+    placed, version = requested.placed, f"version {override.version}"
+    if placed is None or requested.final.in_force is None:
+        return
+    if current is None:
+        yield f"the certified rows are missing; if no agent has them, {version} uses today's rules"
+    elif current.rewards != rewards_in(placed.definition):
+        choice = "keeps the certified ones, unless `current_rules` is set"
+        choice = "uses the new ones" if override.current_rules else choice
+        yield f"the board's bands or groupings have changed; {version} {choice}"
+
+
+def _ban_notes(changes: RevisionChanges) -> Iterator[str]:
+    temporary = [each for each in changes.members if each.banned_until]
+    if temporary:
+        more = f", like {len(temporary) - 1} more" if temporary[1:] else ""
+        yield (
+            f"{temporary[0].member!r} leaves because of a temporary ban{more}; it ends at"
+            f" {temporary[0].banned_until}, and a revision after that lets the member back in"
+        )
 
 
 async def _current_header(services: Services, requested: RequestedFinal) -> ListHeader | None:

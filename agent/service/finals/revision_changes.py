@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from agent.boards.catalog import BoardWindow
 from agent.boards.final_rewards import GroupPlace
 from agent.boards.score_format import ScoreFormat
-from agent.entry import Score
+from agent.entry import Score, rfc3339
 from agent.finals.comparison import SHOWN_MAX, Change, Result
 from agent.service.finals.lookup import RequestedFinal
 from agent.service.services import Services
@@ -22,12 +24,16 @@ class RevisedResult(msgspec.Struct):
 
 
 class RevisedMember(msgspec.Struct):
-    """A member that enters or leaves, or whose score, band, group or league move changes."""
+    """A member that enters or leaves, or whose score, band, group or league move changes.
+
+    banned_until: present if it leaves because of a temporary ban. A later revision lets it back in.
+    """
 
     member: str
     change: Change
     before: RevisedResult | None
     after: RevisedResult | None
+    banned_until: str | UnsetType = UNSET
 
 
 class RevisionChanges(msgspec.Struct):
@@ -51,16 +57,18 @@ class RevisionChanges(msgspec.Struct):
 
 
 async def revision_changes(
-    services: Services, requested: RequestedFinal, comparison: str | None
+    services: Services, requested: RequestedFinal, comparison: str | None, *, current_rules: bool
 ) -> RevisionChanges:
     """Compare a certified window with the list that a revision would make now."""
     placed, current = requested.placed, requested.final.in_force
     assert placed is not None
     assert current is not None
-    preview = await services.certifier.previews.wait_for(placed, requested.final, comparison)
-    if preview.compared is None:
+    preview = await services.certifier.previews.wait_for(
+        placed, requested.final, comparison, current_rules=current_rules
+    )
+    if preview.result is None:
         return RevisionChanges(preview.id, False, 0, 0, 0, [], [], SHOWN_MAX)
-    (counts, shown), is_erased = preview.compared, services.queue.state.erased.closed
+    ((counts, shown), kept_out), is_erased = preview.result, services.queue.state.erased.closed
     return RevisionChanges(
         id=preview.id,
         ready=True,
@@ -73,15 +81,19 @@ async def revision_changes(
                 each.change,
                 _shown(each.before, current.score_format),
                 _shown(each.after, placed.definition.score_format),
+                _banned_until(services, placed, each.member) if each.after is None else UNSET,
             )
             for each in shown
             if not is_erased(each.member)
         ],
-        kept_out=[
-            each.decode(errors="replace") for each in preview.kept_out if not is_erased(each)
-        ],
+        kept_out=[each.decode(errors="replace") for each in kept_out if not is_erased(each)],
         shown_max=SHOWN_MAX,
     )
+
+
+def _banned_until(services: Services, placed: BoardWindow, member: bytes) -> str | UnsetType:
+    until_ms = services.queue.state.bans.hidden_until(member, placed.scope)
+    return UNSET if until_ms is None else rfc3339(until_ms)
 
 
 def _shown(result: Result | None, score_format: ScoreFormat) -> RevisedResult | None:

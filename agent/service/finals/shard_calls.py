@@ -40,6 +40,11 @@ async def _release(services: Services, release: calls.Release) -> None:
     await services.certifier.own.release(release)
 
 
+@calls.SHARD_SEATED
+async def _seated(services: Services, space: bytes) -> bool:
+    return await services.leagues.has_seated(space)
+
+
 @calls.SHARD_CHUNK
 async def _chunk(services: Services, request: tuple[Held, int]) -> bytes:
     return await services.certifier.chunk_of(*request)

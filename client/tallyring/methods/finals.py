@@ -117,15 +117,18 @@ class FinalMethods(BaseClient):
         reason: str = "",
         without: Sequence[str] = (),
         dry_run: bool = False,
+        current_rules: bool = False,
     ) -> Revision:
         """Start a version with late entries and disqualifications. It needs the admin scope.
 
         Args:
             without: unreachable regions or agents that need not agree.
             dry_run: change nothing, and return whose result would change.
+            current_rules: apply the board's present bands and groupings, not the certified ones.
         """
         path = path_of("boards", board, "windows", window, "certify")
         body = {"revise": True, "reason": reason, "without": [*without]}
+        body |= {"current_rules": True} if current_rules else {}
         query = {"dry_run": flag(dry_run)}
         while True:
             response = await self.request("POST", path, body, query, repeatable=dry_run)

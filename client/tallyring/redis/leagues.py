@@ -10,17 +10,24 @@ from tallyring.answers import RankedEntry
 from tallyring.redis.bands import band_of
 
 
-def in_league(entry: RankedEntry, league: Mapping[str, Any], group: str, total: int) -> RankedEntry:
-    """A row of a division with `total` members, with its tier, its move and its tier's band."""
-    name = group.partition(":")[2].rpartition("/")[0]
+def in_league(
+    entry: RankedEntry, league: Mapping[str, Any], group: str, total: int, seats: int
+) -> RankedEntry:
+    """Add the tier, move and band to a row of a division with `total` ranked members."""
+    name, _, division = group.partition(":")[2].rpartition("/")
     tier: Mapping[str, Any] = next((each for each in league["tiers"] if each["name"] == name), {})
-    size, filled, least = league["size"], min(total, league["size"]), league.get("min_score")
+    up, down, least = tier.get("promote", 0), tier.get("relegate", 0), league.get("min_score")
+    if division == "all":
+        down = min(down, seats - 1)
+    else:
+        size = tier["size"] if isinstance(tier.get("size"), int) else league["size"]
+        up, down = (count * min(seats, size) // size for count in (up, down))
     move: Literal["up", "down"] | None = None
-    if tier.get("promote") and entry.rank <= max(1, tier["promote"] * filled // size):
+    if tier.get("promote") and entry.rank <= max(1, up):
         is_low = league.get("order") == "low"
         if least is None or (entry.score <= least if is_low else entry.score >= least):
             move = "up"
-    elif total - entry.rank < tier.get("relegate", 0) * filled // size:
+    elif entry.rank > seats - down:
         move = "down"
     band = band_of(tier["bands"], entry.rank, total) if tier.get("bands") else entry.band
     return replace(entry, tier=name, move=move, band=band)

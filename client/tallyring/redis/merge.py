@@ -23,6 +23,8 @@ class MergedRead:
 
     parts: each shard's first result, which has the oldest `as_of`.
     total: the number of members when the ranks were counted.
+    holders: also counts the group's members that are not ranked.
+    is_ungrouped: the requested member has a score, but no group.
     encoding: None while no shard is known to have the window.
     """
 
@@ -30,7 +32,8 @@ class MergedRead:
         self._shards, self._all = shards, range(target.topology.shards)
         self.target = target
         self.parts: dict[int, Part] = {}
-        self.total = 0
+        self.total = self.holders = 0
+        self.is_ungrouped = False
         self.encoding: Encoding | None = None
 
     async def member(self, member: str, around: int) -> Ranking:
@@ -44,7 +47,7 @@ class MergedRead:
         for _ in range(SEEK_ATTEMPTS):
             (part,) = await self._query([home], ("find", member), 1)
             if part.group is None:
-                self.total = 0
+                self.total, self.is_ungrouped = 0, bool(part.ahead)
                 return []
             self.target = self.target._replace(group=part.group)
             if ranking := await self._member(home, member, around):
@@ -152,6 +155,7 @@ class MergedRead:
 
     def _merge(self, parts: Sequence[Part]) -> list[Row]:
         self.total = sum(part.total for part in parts)
+        self.holders = sum(part.holders for part in parts)
         rows = [row for part in parts for row in part.rows]
         return sorted(rows, reverse=not (self.encoding and self.encoding.low))
 

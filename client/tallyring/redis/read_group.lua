@@ -1,5 +1,5 @@
 -- The queries of read.lua within one group; docs/reference/redis.md describes the group index.
--- Sets `reply.lost` and `reply.total`; returns nil if the index is lost or lacks the grouping.
+-- Sets `lost`, `total` and `holders` in `reply`; returns nil if the index is lost or lacks the grouping.
 --
 -- ARGV[2]  the group, or only its grouping for `find` and `list`. Sort keys travel in hexadecimal.
 local function queries(meta, reply)
@@ -62,9 +62,11 @@ local function queries(meta, reply)
 
   local run = {}
 
+  -- The member's group. Its second result is 1 if the member has a score.
   function run.find(member)
-    local _, own = entry(member)
-    return {{}, 0, 0, string.match(field('\0i' .. own) or '', '^%d+:(.*)$')}
+    local key, own = entry(member)
+    local has_score = #key == 8 and key ~= '\0\0\0\0\0\0\0\0'
+    return {{}, has_score and 1 or 0, 0, string.match(field('\0i' .. own) or '', '^%d+:(.*)$')}
   end
 
   -- The grouping's next values, each as {value, ranked members, tier}.
@@ -99,5 +101,6 @@ local function queries(meta, reply)
   end
 
   reply.total = total
+  reply.holders = tonumber(string.match(field('\0i' .. id) or '', '^%d+'))
   return run
 end

@@ -76,7 +76,7 @@ class AsyncReader:
         _check_range("limit", limit, 1, PAGE_MAX)
         _check_range("offset", offset, 0, OFFSET_MAX)
         _check_group(group, needs_value=True)
-        _, entries, fields = await self._read(
+        _, _, entries, fields = await self._read(
             board, window, lambda read: read.page(offset, limit), profiles, group
         )
         return Page(entries=entries, offset=offset, **fields)
@@ -99,13 +99,14 @@ class AsyncReader:
         _check_name("member", member)
         _check_range("around", around, 0, AROUND_MAX)
         _check_group(group, needs_value=False)
-        index, entries, fields = await self._read(
+        index, read, entries, fields = await self._read(
             board, window, lambda read: read.member(member, around), profiles, group
         )
         if not entries:
             detail = f"member: {member!r} is not in window {fields['window']!r} of board {board!r}"
             detail += "" if group is None else f", in group {group!r}"
-            raise error("not_ranked", 404, detail, total=fields["total"])
+            waiting = {"waiting": read.is_ungrouped} if group in (index.leagues or ()) else {}
+            raise error("not_ranked", 404, detail, total=fields["total"], **waiting)
         own = entries.pop([entry.member for entry in entries].index(member))
         return Rank(
             member=member,
@@ -137,7 +138,7 @@ class AsyncReader:
         _check_range("number of members", len(names), 1, AMONG_MAX)
         for name in names:
             _check_name("members", name)
-        _, entries, fields = await self._read(
+        _, _, entries, fields = await self._read(
             board, window, lambda read: read.among(names), profiles
         )
         ranked = {entry.member for entry in entries}
@@ -231,8 +232,8 @@ class AsyncReader:
         query: Callable[[MergedRead], Awaitable[Ranking]],
         profiles: bool,
         group: str | None = None,
-    ) -> tuple[BoardIndex, list[RankedEntry], dict[str, Any]]:
-        """Run a query. Returns the index, the entries and the fields common to all reads."""
+    ) -> tuple[BoardIndex, MergedRead, list[RankedEntry], dict[str, Any]]:
+        """Run a query. Returns the index, the read, its entries and the common fields."""
         index, read, ranking = await self._run(board, window, group, query)
         as_of, oldest_ms = _freshness(*[part.as_of for part in read.parts.values()])
         bands = (index.group_bands or {}).get(group.partition(":")[0]) if group else index.bands
@@ -251,7 +252,8 @@ class AsyncReader:
         ]
         if group and (league := (index.leagues or {}).get(group.partition(":")[0])):
             entries = [
-                in_league(row, league, read.target.group or "", read.total) for row in entries
+                in_league(row, league, read.target.group or "", read.total, read.holders)
+                for row in entries
             ]
         if profiles:
             entries = await with_profiles(self._connection, index.topology, entries)
@@ -263,7 +265,7 @@ class AsyncReader:
             "as_of": dict(as_of),
             "max_lag_ms": None if oldest_ms is None else max(0, self._now_ms() - oldest_ms),
         }
-        return index, entries, fields
+        return index, read, entries, fields
 
     def _now_ms(self) -> int:
         return round(self._clock() * 1000)

@@ -43,10 +43,14 @@ class Target(NamedTuple):
 
 
 class Part(NamedTuple):
-    """One shard's result; see read.lua. `encoding` is None if the shard has no such window."""
+    """One shard's result; see read.lua. `encoding` is None if the shard has no such window.
+
+    holders: the members of the group, including those that are not ranked.
+    """
 
     encoding: Encoding | None
     total: int
+    holders: int
     as_of: str
     rows: list[Row]
     ahead: int
@@ -117,7 +121,7 @@ def _parts(target: Target, reply: dict[str, Any], count: int) -> list[Part]:
         index = json.loads(reply["index"] or "{}")
         if index.get("tenure") != tenure or target.window in index["stored"]:
             raise error("rebuilding", 503, f"{target} is being rebuilt")
-        return [Part(None, 0, as_of, [], 0, 0)] * count
+        return [Part(None, 0, 0, as_of, [], 0, 0)] * count
     meta, total, in_group = reply["meta"], reply.get("total", 0), target.group is not None
     if in_group and (reply["lost"] or meta.get("groups") == "-"):
         raise error("rebuilding", 503, f"the groups of {target} are being rebuilt")
@@ -126,8 +130,8 @@ def _parts(target: Target, reply: dict[str, Any], count: int) -> list[Part]:
     if not total and not in_group and meta.get("populated") == "1":
         raise error("rebuilding", 503, f"Redis has lost {target}")
     encoding, as_of = Encoding(meta, in_group=in_group), meta.get("as_of", as_of)
-    parts = []
+    parts, holders = [], reply.get("holders", total)
     for flat, ahead, better, *about_groups in reply["results"]:
         rows = [encoding.row(flat[i], flat[i + 1]) for i in range(0, len(flat), 2)]
-        parts.append(Part(encoding, total, as_of, rows, ahead, better, *about_groups))
+        parts.append(Part(encoding, total, holders, as_of, rows, ahead, better, *about_groups))
     return parts

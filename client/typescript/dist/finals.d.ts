@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3ac2aa4f34aace51
+// Made by `make typescript` from dddc9bf7968de6c0
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -47,11 +47,13 @@ export declare class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+     * `currentRules` applies the board's present bands and groupings instead of the certified ones.
      */
     revise<S = number>(board: string, window: string, given?: {
         reason?: string;
         without?: string[];
         dryRun?: boolean;
+        currentRules?: boolean;
     }): Promise<Revision<S>>;
     /** The members whose score changed after certification, and those who are banned now. */
     lateChanges<S = number>(board: string, window: string, query?: {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3ac2aa4f34aace51
+// Made by `make typescript` from dddc9bf7968de6c0
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -46,10 +46,12 @@ export class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+     * `currentRules` applies the board's present bands and groupings instead of the certified ones.
      */
     async revise(board, window, given = {}) {
         const where = path("boards", board, "windows", window, "certify");
-        const body = { revise: true, reason: given.reason, without: given.without };
+        const { reason, without, currentRules } = given;
+        const body = { revise: true, reason, without, current_rules: currentRules || undefined };
         const repeatable = given.dryRun === true;
         for (let comparison;;) {
             const query = { dry_run: repeatable ? "true" : undefined, comparison };

@@ -78,14 +78,16 @@ export class FinalMethods extends ReadMethods {
   /**
    * Start a version with late entries and disqualifications. It needs the admin scope. `without`
    * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
+   * `currentRules` applies the board's present bands and groupings instead of the certified ones.
    */
   async revise<S = number>(
     board: string,
     window: string,
-    given: { reason?: string; without?: string[]; dryRun?: boolean } = {},
+    given: { reason?: string; without?: string[]; dryRun?: boolean; currentRules?: boolean } = {},
   ): Promise<Revision<S>> {
     const where = path("boards", board, "windows", window, "certify");
-    const body = { revise: true, reason: given.reason, without: given.without };
+    const { reason, without, currentRules } = given;
+    const body = { revise: true, reason, without, current_rules: currentRules || undefined };
     const repeatable = given.dryRun === true;
     for (let comparison: string | undefined; ; ) {
       const query = { dry_run: repeatable ? "true" : undefined, comparison };

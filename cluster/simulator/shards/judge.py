@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from agent.boards.final_rows import FinalRow
 from agent.boards.finals import Certificate, Final
 from agent.crdt.cell import Row
+from agent.finals.steps import CopyStandings
 from agent.store.finals import final_in
 from cluster.simulator import lists, plain
 from cluster.simulator.events import HOUR_MS
@@ -64,9 +65,9 @@ class Judge:
         self._ring, self._oracle, self._seen = ring, oracle, seen
         self._windows: defaultdict[bytes, _Window] = defaultdict(_Window)
 
-    def copied(self, space: bytes, hash_: bytes, rows: list[FinalRow]) -> None:
+    def copied(self, copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
         """Note the rows of a new list."""
-        self._windows[space].copies.setdefault(hash_, rows)
+        self._windows[copy.window.space].copies.setdefault(hash_, rows)
 
     def overridden(self, space: bytes, version: int, without: set[str], final: Final) -> None:
         """Note an override, and what its operator saw."""

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Coroutine, Generator, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import cycle
 from random import Random
 from types import coroutine
 from typing import Any, TypeVar
@@ -26,13 +27,22 @@ from agent.shards import shard_of
 from agent.store.final_list import unpaced
 from agent.store.finals import final_in
 from agent.store.reads import Snapshot
-from cluster.expected_leagues import ExpectedLeague, Seated, expected_moves
+from cluster.expected_leagues import ExpectedLeague, Seated, expected_moves, overfull_divisions
 from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import ShardStep
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.script import Settings
-from cluster.simulator.shard_events import BOARD, COUNTRY, LEAGUE, MEMBERS, REGIONS, TIERS
+from cluster.simulator.shard_events import (
+    BOARD,
+    COUNTRY,
+    LEAGUE,
+    MEMBERS,
+    REGIONS,
+    SHARDS_MAX,
+    TIERS,
+)
+from cluster.simulator.shards.judge import end_ms
 from cluster.simulator.shards.ring import Node, ShardedRing
 from cluster.simulator.shards.world import MOVES_MAX, ShardedWorld
 
@@ -89,6 +99,10 @@ class _Process:
     def unreachable(self) -> Collection[str]:
         return self._ring.unreachable(self._node)
 
+    def late_windows(self) -> Collection[bytes]:
+        disk = self.agent.disk
+        return {*disk.snapshot().spaces()} - {space for space, _ in disk.unchanged}
+
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         return function(self.agent.disk.snapshot())
 
@@ -99,6 +113,7 @@ class _Process:
             for member in operation.members:
                 has_seat = self.agent.disk.value((space, member, LEAGUE.slot)) is not None
                 self._seen["seat replaced" if has_seat else "member seated later"] += 1
+                self._seen["member seated after certification"] += operation.is_certified
         (answer,) = self.agent.run([operation], self._ring.now_ms)
         if isinstance(answer, TallyringError):
             raise answer
@@ -174,8 +189,25 @@ class LeagueWorld(ShardedWorld):
         self._ring.heal()
         self._converge()
         self._fail(self._live_problems(self._replayed()))
+        self._exclude_a_region()
         super()._end()
         self._fail(self._live_problems(self._replayed()))
+
+    def _exclude_a_region(self) -> None:
+        """Certify two windows without a region, whose members wait for seats in the second."""
+        ring, (first, *_, cut_off) = self._ring, REGIONS
+        shards = tuple(range(SHARDS_MAX))
+        self._play(ShardStep(ring.now_ms, "isolate", cut_off, shards=shards, minutes=180))
+        without = {node.name for node in ring.regions[cut_off]}
+        agent = ring.regions[first][0].agent
+        assert agent is not None
+        for _ in range(2):
+            for region, member in zip(cycle((first, cut_off, cut_off)), MEMBERS):
+                self._play(ShardStep(ring.now_ms, "write", region, member, 2))
+            self._advance(end_ms(space := self._open_space()))
+            self._begin_version(agent, first, space, without)
+            self._converge()
+        self._play(ShardStep(ring.now_ms, "ban", first, MEMBERS[3]))
 
     def _replayed(self) -> ExpectedLeague:
         """Check every list, and derive the tiers from them and the administrators' changes."""
@@ -211,7 +243,12 @@ class LeagueWorld(ShardedWorld):
         assert rewards is not None
         self._fail(f"{row} has no seat" for row in rows if LEAGUE.name not in (row.groups or {}))
         seated = [
-            Seated(str(number), (row.groups or {})[LEAGUE.name], row.score)
+            Seated(
+                str(number),
+                (row.groups or {})[LEAGUE.name],
+                row.score,
+                (row.vacant_seats or {}).get(LEAGUE.name, 0),
+            )
             for number, row in enumerate(rows)
         ]
         with lists.opened(database) as reader:
@@ -220,9 +257,9 @@ class LeagueWorld(ShardedWorld):
         expected = expected_moves(self._rules, seated, **self._options)
         if moves != [expected[row.member] for row in seated]:
             self._fail([f"{seated} have the moves {moves}"])
-        self._fail(
-            f"{each} is overfull" for each in places if (each.total or 0) > self._rules["size"]
-        )
+        self._fail(overfull_divisions(self._rules, seated))
+        self.seen["vacant seat"] += any(row.vacant_seats for row in seated)
+        self.seen["undivided tier"] += any(row.division.endswith("/all") for row in seated)
         self.seen.update(f"member moved {move}" for move in moves if move)
         return [
             each._replace(member=row.member.decode() if row.member else f"erased {each.member}")

@@ -32,6 +32,7 @@ from cluster.simulator.faults import MakeDisk
 from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import BOARD, FAULTS, REGIONS, layout_of
 from cluster.simulator.shards import region
+from cluster.simulator.shards.dry_runs import dry_run, dry_run_problems
 from cluster.simulator.shards.judge import Judge, end_ms
 from cluster.simulator.shards.oracle import Oracle, Result
 from cluster.simulator.shards.ring import Node, ShardedRing
@@ -249,22 +250,14 @@ class ShardedWorld:
         self._fail([f"no convergence in {ROUNDS_MAX} rounds"])
 
     def _end(self) -> None:
-        """Heal, revise each conflict, and let all windows expire."""
+        """Heal, revise the windows that are kept, and let them expire."""
         ring, spaces = self._ring, sorted(self._oracle.results)
         ring.heal()
         self._advance(max([ring.now_ms, *map(end_ms, spaces)]))
         self._converge()
         self._fail(self._unfinished())
-        first = ring.regions[REGIONS[0]][0].agent
-        assert first is not None
-        conflicts = [
-            space
-            for space in spaces
-            if final_in(first.disk.snapshot(), space).conflict
-            and not self._judge.has_expired(space)
-        ]
-        for space in conflicts:
-            self._begin_version(first, REGIONS[0], space, set())
+        for space in spaces:
+            self._revise(space)
         self._advance(ring.now_ms + 24 * HOUR_MS)
         self._converge()
         self._fail(self._unfinished())
@@ -274,6 +267,22 @@ class ShardedWorld:
             for space in spaces
             if space in node.disk.snapshot().spaces()
         )
+
+    def _revise(self, space: bytes) -> None:
+        """Revise a window in a quiet ring, and check the dry run."""
+        shards = [node.agent for node in self._ring.regions[REGIONS[0]] if node.agent]
+
+        def current_list() -> bytes | None:
+            current = final_in(shards[0].disk.snapshot(), space).in_force
+            return current and shards[0].disk.list_of(space, current.hash)
+
+        if self._judge.has_expired(space) or (base := current_list()) is None:
+            return
+        compared = dry_run(shards, space, base)
+        self._begin_version(shards[0], REGIONS[0], space, set())
+        self._converge()
+        self._fail(dry_run_problems(compared, base, current_list() or base))
+        self.seen.update(f"dry run: a member {change}" for change in compared.counts)
 
     def _unfinished(self) -> Iterator[str]:
         """Every region serves every version, lists what came late, and has no erased name."""

@@ -67,12 +67,12 @@ async def test_corrupt_rows_are_never_reported_as_unranked(api, tmp_path):
     assert (await api.get(f"{FINAL}/ann")).code == "busy"
 
 
-async def test_revision_announces_and_applies_new_bands(api):
+async def test_revision_announces_and_applies_new_bands_on_request(api):
     await certified_cup(api)
     patched = await api.call("PATCH", "/v1/boards/b", {"bands": [{"name": "all", "top": 9}]})
     assert patched.status == 200
     assert (await api.get(f"{FINAL}/ann")).body["band"] == "gold"
-    revision = await api.post(CERTIFY, {"revise": True})
+    revision = await api.post(CERTIFY, {"revise": True, "current_rules": True})
     assert any("bands" in sentence for sentence in revision.body["says"])
     await final(api, version=1)
     assert (await api.get(f"{FINAL}/ann")).body["band"] == "all"

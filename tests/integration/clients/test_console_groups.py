@@ -71,7 +71,7 @@ async def test_a_league_shows_tiers_and_moves_and_survives_an_edit(tmp_path, pag
         assert len(await download(page)) == 4  # a window without the league
         await page.get_by_text("Tiers of league").click()
         rows = page.locator("details tbody tr")
-        await expect(rows).to_have_text([f"{MARKUP}1101", "low3210"])
+        await expect(rows).to_have_text([f"{MARKUP}11200", "low32220"])
         await rows.get_by_role("link", name="low").click()
         await expect(page.locator("article tbody tr")).to_contain_text(["↑ up", ""])
         assert [row["league.move"] for row in await download(page)] == ["up", ""]

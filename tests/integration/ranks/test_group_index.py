@@ -31,7 +31,7 @@ async def shown(agent):
     placed, ranks, groups = agent.placed("b"), agent.ranks, {}
     with suppress(Unavailable):
         for grouping in placed.definition.groups:
-            for value, _ in (await group_sizes(ranks, placed, grouping, b"", 1_000)).sizes:
+            for value, _, _ in (await group_sizes(ranks, placed, grouping, b"", 1_000)).sizes:
                 text = f"{grouping.name}:{value.decode()}"
                 within = WithinGroup(ranks, selection_of(placed.definition.groups, text, True))
                 view = await within.page(placed, 0, 5_000)
