@@ -67,7 +67,7 @@ class ListPart(NamedTuple):
 
 
 class ListHeader(NamedTuple):
-    """What a list records besides its rows. `parts` and `order` are set on a sharded ring."""
+    """What a list records besides its rows. `parts` is set on a sharded ring."""
 
     rewards: Rewards | None = None
     parts: tuple[ListPart, ...] = ()

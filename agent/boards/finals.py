@@ -93,7 +93,7 @@ class Override(NamedTuple):
 
     known: the beginnings of the hashes that were certified when it began, in hexadecimal. None if
         an older version wrote it.
-    current_rules: whether the board's bands and groupings replace the certified ones.
+    current_rules: whether the board's ties, bands and groupings replace the certified ones.
     """
 
     version: int
@@ -257,7 +257,7 @@ class Final:
 
     @property
     def current_rules(self) -> bool:
-        """Whether the newest version takes its bands and groupings from the board."""
+        """Whether the newest version takes its rules from the board."""
         return self.override is not None and self.override.current_rules
 
     @property

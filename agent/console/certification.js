@@ -56,7 +56,7 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
         ${contact && contact !== "ok" && html` <span class="tag warning">${contact}</span>`}</label>`)}
     </fieldset>`}
     ${isFinal && html`<label><input type="checkbox" checked=${currentRules} onInput=${() => setCurrentRules(!currentRules)} />
-      Apply the board's current bands and groupings</label>`}
+      Apply the board's current ties, bands and groupings</label>`}
     ${!preview && !problem && html`<p aria-busy="true">Preparing the preview…</p>`}
     ${preview?.refuses && html`<p role="status">${refusal}</p>`}
     ${preview?.refuses === null && html`

@@ -1,7 +1,7 @@
 """Turns the sorted members of every shard into the rows of a version, or of its dry run.
 
 A revision takes scores, plain groups and bans from the live window, and everything else from the
-version that it replaces: bands, groupings, league rules, seats, and how full each division was.
+version that it replaces: tie-breaks, bands, groupings, league rules, seats and vacant seats.
 The result must depend only on what the digest covers, or the agents would never agree on a hash.
 """
 
@@ -25,12 +25,15 @@ from agent.boards.final_rows import (
     FinalRow,
     ListHeader,
     ListPart,
+    Order,
     Ranked,
     ranked_rows,
     salt_of,
 )
 from agent.boards.finals import order_of, rewards_in
+from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.steps import CopyStandings
+from agent.replica.features import SEATS
 from agent.replica.state import State
 from agent.store.final_list import ListReader, Paced
 
@@ -55,6 +58,12 @@ class Draft(NamedTuple):
     base: ListReader | None
     current_rules: bool
 
+    @property
+    def order(self) -> Order:
+        """What breaks ties. Older versions recorded it only in the lists of sharded rings."""
+        certified = None if self.current_rules or not self.base else self.base.summary.header.order
+        return certified or order_of(self.placed.encoding)
+
 
 def draft_of(
     placed: BoardWindow, state: State, base: ListReader | None, *, current_rules: bool
@@ -68,12 +77,12 @@ def merged_list(
     copy: CopyStandings, shards: Iterable[Iterable[Ranked]], base: ListReader | None, pace: Paced
 ) -> tuple[ListHeader, Iterable[FinalRow]]:
     """The list to certify. `base` reads `copy.base`; a corrupt one raises ValueError."""
-    placed = copy.window
-    draft = draft_of(placed, copy.state, base, current_rules=copy.final.current_rules)
+    draft = draft_of(copy.window, copy.state, base, current_rules=copy.final.current_rules)
     rewards, rows = drafted(draft, shards, pace)
-    if copy.state.shard is None:
-        return ListHeader(rewards), rows
-    return ListHeader(rewards, (ListPart(True, rewards),), order_of(placed.encoding)), rows
+    if copy.state.shard is not None:
+        return ListHeader(rewards, (ListPart(True, rewards),), draft.order), rows
+    all_record_it = not copy.state.ring.agents_lacking(SEATS)
+    return ListHeader(rewards, (), draft.order if all_record_it else None), rows
 
 
 def drafted(draft: Draft, shards: Iterable[Iterable[Ranked]], pace: Paced) -> Listed:
@@ -117,27 +126,31 @@ def _rows(
             members = _Revision(db, draft, rewards, vacant).regrouped(draft.base, members, pace)
         elif draft.base is not None:
             members = ((*each[:4], None) for each in members)
-        if rewards.leagues:  # the first row needs the vacant seats, which the last one can change
-            members = _stored(db, members, pace)
-        shared = placed.encoding.ties == "shared"
-        for row in ranked_rows(members, placed.space, draft.key, shared=shared):
+        encoding = ScoreEncoding(*draft.order)
+        # In a league, the first row needs the vacant seats, which the last member can change.
+        if rewards.leagues or draft.order != order_of(placed.encoding):
+            members = _sorted(db, members, encoding, pace)
+        for row in ranked_rows(members, placed.space, draft.key, shared=encoding.ties == "shared"):
             seats = rewards.seats_in(row.groups) if vacant else ()
             counts = {seat[0]: vacant[seat] for seat in seats if vacant[seat]}
             yield row._replace(vacant_seats=counts) if counts else row
 
 
-def _stored(db: sqlite3.Connection, members: Iterable[Ranked], pace: Paced) -> Iterable[Ranked]:
-    """Read all members, and return them in the same order."""
+def _sorted(
+    db: sqlite3.Connection, members: Iterable[Ranked], encoding: ScoreEncoding, pace: Paced
+) -> Iterable[Ranked]:
+    """Read all members, and return them in the order of an encoding."""
 
     def paced() -> Iterator[Ranked]:
-        for member in members:
-            yield member
+        for score, _, member, reached_ms, groups in members:
+            yield score, encoding.composite(0, reached_ms), member, reached_ms, groups
             pace()
 
     db.execute("CREATE TABLE members (score, tie, member, reached, groups)")
     db.execute("SAVEPOINT members")
     db.executemany("INSERT INTO members VALUES (?, ?, ?, ?, ?)", paced())
-    return db.execute("SELECT * FROM members ORDER BY rowid")
+    way = "ASC" if encoding.low else "DESC"
+    return db.execute(f"SELECT * FROM members ORDER BY score {way}, tie {way}, member {way}")  # noqa: S608 -- constants
 
 
 class _Revision:

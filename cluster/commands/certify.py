@@ -26,7 +26,7 @@ from cluster.commands.terminal import Table, safe, say, show_table
 @click.option(
     "--current-rules",
     is_flag=True,
-    help="Revise with the board's present bands and groupings, not the certified ones.",
+    help="Revise with the board's present ties, bands and groupings.",
 )
 @click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @api_options

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
 from agent.boards.final_rows import ListHeader
-from agent.boards.finals import certifiable, rewards_in
+from agent.boards.finals import certifiable, order_of, rewards_in
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
@@ -91,7 +91,7 @@ class OverrideAnswer(msgspec.Struct):
 class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The regions or agents to exclude, and why. Set `revise` to replace a certified version.
 
-    current_rules: revise with the board's present bands and groupings, not the certified ones.
+    current_rules: revise with the board's present ties, bands and groupings.
     """
 
     without: Annotated[list[str], msgspec.Meta(max_length=WITHOUT_MAX)] = []
@@ -154,16 +154,18 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
 def _rule_notes(
     requested: RequestedFinal, current: ListHeader | None, override: OverrideFinal
 ) -> Iterator[str]:
-    """Say which bands and groupings a revision uses, if there is a choice."""
+    """Say which rules a revision uses, if there is a choice."""
     placed, version = requested.placed, f"version {override.version}"
     if placed is None or requested.final.in_force is None:
         return
     if current is None:
         yield f"the certified rows are missing; if no agent has them, {version} uses today's rules"
-    elif current.rewards != rewards_in(placed.definition):
+    elif current.rewards != rewards_in(placed.definition) or (
+        current.order not in (None, order_of(placed.encoding))
+    ):
         choice = "keeps the certified ones, unless `current_rules` is set"
         choice = "uses the new ones" if override.current_rules else choice
-        yield f"the board's bands or groupings have changed; {version} {choice}"
+        yield f"the board's ties, bands or groupings have changed; {version} {choice}"
 
 
 def _ban_notes(changes: RevisionChanges) -> Iterator[str]:

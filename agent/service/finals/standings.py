@@ -130,10 +130,10 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
     )
 
     def read(reader: ListReader) -> None:
-        rewards, _, order = reader.summary.header
+        rewards, parts, order = reader.summary.header
         group = _group_of(request, rewards, requested.window)
         answer.rewards, answer.entries = rewards or UNSET, []
-        if request.shard is not None:
+        if request.shard is not None and parts:
             answer.certificate.order = order or UNSET
         if request.shard:
             return

@@ -124,7 +124,7 @@ class FinalMethods(BaseClient):
         Args:
             without: unreachable regions or agents that need not agree.
             dry_run: change nothing, and return whose result would change.
-            current_rules: apply the board's present bands and groupings, not the certified ones.
+            current_rules: apply the board's present ties, bands and groupings.
         """
         path = path_of("boards", board, "windows", window, "certify")
         body = {"revise": True, "reason": reason, "without": [*without]}

@@ -1,4 +1,4 @@
-// Made by `make typescript` from dddc9bf7968de6c0
+// Made by `make typescript` from 2fea4142a70a2c48
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -47,7 +47,7 @@ export declare class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-     * `currentRules` applies the board's present bands and groupings instead of the certified ones.
+     * `currentRules` applies the board's present ties, bands and groupings.
      */
     revise<S = number>(board: string, window: string, given?: {
         reason?: string;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from dddc9bf7968de6c0
+// Made by `make typescript` from 2fea4142a70a2c48
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -46,7 +46,7 @@ export class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-     * `currentRules` applies the board's present bands and groupings instead of the certified ones.
+     * `currentRules` applies the board's present ties, bands and groupings.
      */
     async revise(board, window, given = {}) {
         const where = path("boards", board, "windows", window, "certify");

@@ -78,7 +78,7 @@ export class FinalMethods extends ReadMethods {
   /**
    * Start a version with late entries and disqualifications. It needs the admin scope. `without`
    * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-   * `currentRules` applies the board's present bands and groupings instead of the certified ones.
+   * `currentRules` applies the board's present ties, bands and groupings.
    */
   async revise<S = number>(
     board: string,

@@ -197,6 +197,23 @@ async def test_revision_keeps_the_certified_rules_unless_told_otherwise(finals, 
     assert moved(rows) == [member for member, row in rows.items() if row.band] == players[:2]
 
 
+@pytest.mark.parametrize("ties", ["last", "shared"])
+async def test_revision_breaks_ties_as_certified(finals, game, ties):
+    board, winner, second = f"ties-{ties}", *sorted((ANN, BOB))
+    await played(finals, board, {winner: 5, EVE: 1}, ties="first", bands=CHAMPION)
+    await finals.set_clock(at(days=finals.days, hours=1))
+    await finals.play("eu", board, {second: 5})
+    day = await finals.next_day()
+    await results(finals, game, board, day)
+    await finals.send("eu", "PATCH", f"/v1/boards/{board}", {"ties": ties})
+    await game.disqualify(board, day, EVE)
+    for _ in range(2):
+        rows, _ = await revised(finals, game, board, day)
+        assert {member: row.rank for member, row in rows.items()} == {winner: 1, second: 2}
+    rows, _ = await revised(finals, game, board, day, current_rules=True)
+    assert rows[second].band == "champion"
+
+
 async def test_groupings_added_or_removed_later_do_not_change_a_certified_window(finals, game):
     await finals.board("added", groups=[{"name": "country", "bands": CHAMPION}])
     entries = [{"member": each, "add": 1, "groups": {"country": "DE"}} for each in (ANN, BOB)]
