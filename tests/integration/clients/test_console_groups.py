@@ -93,4 +93,8 @@ async def test_a_league_shows_tiers_and_moves_and_survives_an_edit(tmp_path, pag
         await fill(part(page, "grouping league"), {"Division size": "3"})
         await submit(page, "Change b")
         assert (await definition_of(api, "b"))["groups"] == [league | {"size": 3}, groups[1]]
+
+        await api.call("PATCH", "/v1/boards/b", {"bands": [{"name": "newer", "top": 1}]})
+        await page.get_by_label("Apply the board's current").check()
+        await expect(page.get_by_role("row", name="bob changes")).to_contain_text("newer")
         await page.goto("about:blank")

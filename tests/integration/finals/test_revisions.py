@@ -1,5 +1,8 @@
 """Revisions, their dry runs and small tiers, in two regions with one shard and with two."""
 
+import asyncio
+import subprocess
+import sys
 from functools import partial
 
 import pytest
@@ -13,6 +16,7 @@ from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.sharded_finals_rig import POLL_S, running_finals
+from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -133,6 +137,12 @@ async def test_full_division_promotes_ten_after_each_kind_of_removal(finals, gam
     assert (moved(rows), rows[others[0]].groups["league"].vacant_seats) == (others[:10], 2)
     export = finals.ring.folder / "vacant.jsonl"
     await Cli(finals.ring["eu"]).says("final", "full", day, "--output", str(export))
+    blocks = fences(page("docs/reference/final-standings.md"))
+    (script,) = (block.body for block in blocks if block.info == "python")
+    output = await asyncio.to_thread(
+        subprocess.check_output, [sys.executable, "-c", script, export]
+    )
+    assert output.strip() == b"True"
     export.write_text(export.read_text().replace('"vacant_seats":2', '"vacant_seats":3'))
     with pytest.raises(Exception, match="digest does not match"):
         verify(export)
@@ -148,8 +158,8 @@ async def test_seats_vacated_before_certification_count_in_live_and_final_moves(
 
     async def promoted(source):
         own = await source.rank("early", others[2], window=finals.today, group="league")
-        page = await source.top("early", window=finals.today, group=own.group)
-        return own.move, [row.member for row in page if row.move == "up"]
+        rows = await source.top("early", window=finals.today, group=own.group)
+        return own.move, [row.member for row in rows if row.move == "up"]
 
     async with AsyncReader(finals.ring["eu"].redis_url) as direct:
         for source in game, direct:
