@@ -274,7 +274,7 @@ class Keeper:
         value = partial(tier.certified, window.end_ms, version, current.hash)
         while (done := max(done, await host.read(partial(_rows_applied, key)))) < source.members:
             query = MovesQuery(source, name, done, self._page_rows, host.shard, host.shards)
-            rows, done, _ = await host.moves(query)
+            rows, done = await host.moves(query)
             for start in range(0, len(rows) or 1, SLICE_MEMBERS):
                 end = start + SLICE_MEMBERS
                 tiers = {
@@ -339,7 +339,7 @@ class Keeper:
         """Whether a window was certified with a league. The revision of a lost list has it."""
         with suppress(Unavailable):
             query = MovesQuery(decision.current, league.grouping.name, 0, 0, 0, 1)
-            return (await self._host.moves(query)).has_league
+            return (await self._host.moves(query)).end == 0
         return True
 
     async def _seat_own(self, seating: SeatMembers) -> None:

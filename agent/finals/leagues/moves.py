@@ -50,11 +50,13 @@ class Moved(NamedTuple):
 
 
 class Moves(NamedTuple):
-    """The response to a `MovesQuery`. `end` is the offset to continue at."""
+    """The response to a `MovesQuery`. `end` is the offset to continue at.
+
+    A list without the league is skipped: `end` is then its length, whatever the query's limit.
+    """
 
     rows: list[Moved]
     end: int
-    has_league: bool = True
 
 
 def decisions_in(
@@ -81,7 +83,7 @@ def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
     rewards, rows = reader.summary.header.rewards, []
     league = None if rewards is None else rewards.league(query.grouping)
     if rewards is None or league is None:
-        return Moves([], query.held.members, has_league=False)
+        return Moves([], query.held.members)
     numbers = reader.numbers(None, query.offset, query.limit)
     for number in numbers:
         if number % PACE_ROWS == 0:

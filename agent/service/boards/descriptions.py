@@ -125,7 +125,7 @@ class BoardAnswer(msgspec.Struct):
 
     Reading a single board also returns `overruled`. Defining or resetting one also returns
     `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
-    definition was modified. `warnings` is present if the definition has bands that never match.
+    definition was modified. `warnings` names bands that never match, or are in a divided tier.
 
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
     previewed.
