@@ -97,8 +97,9 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
 
 
 def test_groups_guide(game, cli):
-    start, unscored = (each.body for each in fences(page("docs/guides/groups.md")))
+    start, unscored, own_tiers = (each.body for each in fences(page("docs/guides/groups.md")))
     run_script(cli, start)
+    assert "skill:expert/" in run_script(cli, own_tiers)
     assert "country:DE: 1 member" in run_script(cli, unscored)
     after = game.add("xp", "bob", 40, groups={"country": "US"})
     mine = {"board": "xp", "group": "country", "group_of": "bob"}
