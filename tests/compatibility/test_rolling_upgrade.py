@@ -1,0 +1,110 @@
+"""A rolling upgrade certifies what both versions agree on, and postpones the rest.
+
+Follows "Mixed versions" in docs/operations/upgrade.md.
+"""
+
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from tests.compatibility import finals_history as history
+from tests.compatibility import prizes_history as prizes
+from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_for
+from tests.compatibility.finals_history import MONDAY, NAMES, TUESDAY, WEDNESDAY, final, noon
+from tests.compatibility.prizes_history import ANN, BOB, CHEAT, PARDONED
+
+
+@contextmanager
+def released_ring(folder, release, shards):
+    tree = export_release(release, folder)
+    with ExitStack() as stack:
+        eu = stack.enter_context(Agent(folder, "eu", noon(MONDAY), tree, shards=shards))
+        us = stack.enter_context(
+            Agent(folder, "us", noon(MONDAY), tree, [eu.api.url], shards=shards)
+        )
+        for agent in (eu, us):
+            agent.start()
+            agent.set_clock(noon(MONDAY))
+        for agent in (eu, us):
+            wait_for(lambda agent=agent: len(agent.api.get("/v1/ring")["members"]), 2)
+        yield eu, us
+
+
+def upgrade(agent, day):
+    agent.stop()
+    agent.tree = ROOT
+    agent.start()
+    agent.set_clock(noon(day))
+
+
+def wait_until_postponed(agent):
+    wait_for(lambda: "wait for an upgrade: us" in agent.api.get("/v1/ring")["finals"]["trouble"])
+
+
+def certified_rows(ring, board, day, version):
+    """The rows of a version, on which every agent must agree."""
+    for agent in ring:
+        history.wait_for_version(agent, board, day, version)
+    first, second = (agent.api.get(final(board, day)) for agent in ring)
+    assert first["certificate"]["hash"] == second["certificate"]["hash"]
+    assert not first["conflict"] and not second["conflict"]
+    return first["entries"]
+
+
+def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
+    with released_ring(tmp_path, "3387e5b", shards=1) as ring:
+        eu, us = ring
+        eu.api.send("PUT", "/v1/boards/cup", history.BOARDS_SINCE_3387E5B["rewards"])
+        history.play(eu, "cup", NAMES)
+        wait_for(lambda: len(us.scores("cup")), len(NAMES))
+        upgrade(eu, TUESDAY)
+        us.set_clock(noon(TUESDAY))
+        winner, *others = (row["member"] for row in certified_rows(ring, "cup", MONDAY, 0))
+
+        eu.api.send("PUT", f"/v1/bans/{winner}", {"reason": "bot"})
+        revise = final("cup", MONDAY).replace("/final", "/certify")
+        eu.api.send("POST", revise, {"revise": True, "reason": "bot"})
+        wait_until_postponed(eu)
+        certified_rows(ring, "cup", MONDAY, 0)
+
+        upgrade(us, TUESDAY)
+        assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_league_with_a_vacant_seat_waits_until_the_last_agent_is_upgraded(tmp_path, shards):
+    def play(agent, *members):
+        """The members finish in the given order."""
+        scores = ({"member": name, "add": 9 - place} for place, name in enumerate(members))
+        agent.write("xp", *scores)
+        for name in members:
+            wait_for(lambda name=name: agent.fetch(prizes.seat(name))[0], 200)
+
+    def moves(day):
+        rows = certified_rows(ring, "xp", day, 0)
+        return {row["member"]: row["groups"]["league"]["move"] for row in rows}
+
+    with released_ring(tmp_path, "a3704085", shards) as ring:
+        eu, us = ring
+        wait_for(lambda: bool(eu.api.send("PUT", "/v1/boards/xp", prizes.BOARD)))
+        wait_for(lambda: us.scores("xp"), {})
+        play(us, PARDONED, ANN, BOB, CHEAT)
+        upgrade(eu, TUESDAY)
+        us.set_clock(noon(TUESDAY))
+        assert moves(MONDAY) == {PARDONED: "up", ANN: None, BOB: None, CHEAT: None}
+
+        play(us, CHEAT, ANN, BOB)
+        us.api.send("PUT", f"/v1/bans/{CHEAT}", {"reason": "bot"})
+        wait_for(lambda: set(eu.scores("xp")), {ANN, BOB})
+        for agent in ring:
+            agent.set_clock(noon(WEDNESDAY))
+        wait_until_postponed(eu)
+        assert [history.read(agent, final("xp", TUESDAY)) for agent in ring] == [
+            "not_certified"
+        ] * 2
+
+        upgrade(us, WEDNESDAY)
+        assert moves(TUESDAY) == {ANN: "up", BOB: None}
+        for agent in ring:
+            wait_for(lambda a=agent: a.api.get(f"{prizes.TIERS}/{ANN}")["tier"], "silver")
+            wait_for(lambda a=agent: a.api.get("/v1/ring")["finals"]["trouble"], "")
