@@ -17,7 +17,7 @@ class Tally:
     """Aggregates increments and sends them once per second, one entry per member.
 
     Methods are thread-safe and do no I/O. Unsent increments are lost if the process is killed.
-    Raises OutboxFull beyond NAMES_MAX pending entries.
+    Raises OutboxFull beyond 10,000 pending entries.
     """
 
     def __init__(self) -> None:

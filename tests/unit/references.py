@@ -24,6 +24,7 @@ from agent.api.routes import ROUTES
 from agent.config import Config
 from agent.gossip.exchange_server import STATUS_OF
 from cluster.cli import main
+from tests.unit.client_reference import python_client
 from tests.unit.documents import ROOT, page
 from tests.unit.loaded_modules import commands_of
 
@@ -130,7 +131,8 @@ def routes() -> Iterator[str]:
 
 
 PAGES = {
-    f"docs/reference/{each.__name__}.md": each for each in (cli, configuration, errors, routes)
+    f"docs/reference/{each.__name__.replace('_', '-')}.md": each
+    for each in (cli, configuration, errors, python_client, routes)
 }
 
 

@@ -68,7 +68,16 @@ class FinalMethods(BaseClient):
         return answer(Finals, await self._get(query, "finals"))
 
     async def final_pages(self, final: Final, *, limit: int = PAGE) -> AsyncGenerator[FinalPage]:
-        """Yield all pages of an item of the feed; FinalChanged if a region has other rows."""
+        """Yield all pages of one certified version.
+
+        To read by board and window instead, call `final_top` with increasing offsets.
+
+        Args:
+            final: an item of the feed that `finals` returns.
+
+        Raises:
+            FinalChanged: the responding region has different rows for this version.
+        """
         async for document in self._final_documents(final, limit):
             yield final.checked(final_page(document))
 
