@@ -47,7 +47,7 @@ def certified_rows(ring, board, day, version):
         history.wait_for_version(agent, board, day, version)
     first, second = (agent.api.get(final(board, day)) for agent in ring)
     assert first["certificate"]["hash"] == second["certificate"]["hash"]
-    assert not first["conflict"] and not second["conflict"]
+    assert not any(each["conflict"] for each in (first, second))
     return first["entries"]
 
 

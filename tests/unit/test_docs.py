@@ -163,7 +163,8 @@ def result_fields(text: str) -> Problems:
 
 
 def groups(text: str) -> Problems:
-    yield from _same("group", {name for name, _ in _first_column(text)}, set(GROUPS))
+    table = sections(text, 2)["Benchmarks"]
+    yield from _same("group", {name for name, _ in _first_column(table)}, set(GROUPS))
 
 
 def places(text: str) -> Problems:
