@@ -15,6 +15,10 @@ def test_clients_and_chart_have_the_version_of_the_server():
     assert f"version: {VERSION}" in page("deploy/helm/Chart.yaml").splitlines()
 
 
+def test_changelog_has_this_version():
+    assert f"## {VERSION}" in page("CHANGELOG.md").splitlines()
+
+
 def test_manual_names_images_and_packages_of_this_version():
     artifact = re.compile(r'(?:tallyring(?:[-_]client)?[:-]|newTag: ")(\d+\.\d+\.\d+)')
     named = {
