@@ -48,6 +48,12 @@ def test_links_and_files_are_there(path: Path) -> None:
     assert [*broken_links(text, path.parent), *missing_files(text, path.parent)] == []
 
 
+def test_index_links_to_every_page() -> None:
+    docs = ROOT / "docs"
+    linked = {docs / link for link in _LINK.findall((docs / "README.md").read_text())}
+    assert set(docs.rglob("*.md")) - linked == {docs / "README.md"}
+
+
 def test_a_broken_link_is_noticed() -> None:
     assert list(broken_links("see [there](README.md#nowhere)", ROOT)) != []
     assert list(broken_links("see [there](docs/nowhere.md#x)", ROOT)) != []
