@@ -71,6 +71,7 @@ def _s3_store(url: str) -> ObjectStore:
         from agent.backups.s3_store import S3Store  # noqa: PLC0415 -- its library is optional
     except ImportError:
         raise StoreError(
-            "backups in S3 need the 'backup' extra: pip install 'tallyring[backup]'"
+            "backups in S3 need the 'backup' extra: reinstall tallyring[backup] from your wheel,"
+            " Git URL or checkout"
         ) from None
     return S3Store(url)

@@ -20,7 +20,7 @@ from agent.config import Config, parse
 from agent.gossip.incidents import AlarmName
 from agent.reader.site import READER_METRICS
 from cluster.cli import main
-from tests.unit.documents import ROOT, fences, page, rows, sections, ticked
+from tests.unit.documents import ROOT, fences, page, pages, rows, sections, ticked
 
 DEPLOY = ROOT / "deploy"
 EXPRESSIONS = ("deploy/alerts.yml", "deploy/alerts_test.yml", "deploy/grafana.json")
@@ -189,3 +189,12 @@ def test_systemd_allows_the_resource_calls_after_denying_their_group():
     filters = re.findall(r"^SystemCallFilter=(.*)", page("deploy/tallyring.service"), re.MULTILINE)
     assert not filters[-1].startswith("~")
     assert {"setpriority", "setrlimit"} <= set(filters[-1].split())
+
+
+def test_no_install_command_names_an_unpublished_package():
+    """An index would resolve such a name to someone else's package."""
+    by_name = re.compile(r"(?:pipx?|npm) install.* ['\"]?tallyring(?:-client)?(?![\w./-]|\S* @ )")
+    sources = [
+        path for name in ("agent", "client", "cluster") for path in ROOT.glob(f"{name}/**/*.py")
+    ]
+    assert [path for path in (*pages(), *sources) if by_name.search(path.read_text())] == []

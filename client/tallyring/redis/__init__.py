@@ -4,7 +4,7 @@ from importlib.util import find_spec
 
 if find_spec("redis") is None:
     raise ModuleNotFoundError(
-        "tallyring.redis requires redis-py: pip install 'tallyring-client[redis]'", name="redis"
+        "tallyring.redis requires redis-py: pip install 'redis[hiredis]'", name="redis"
     )
 
 from tallyring.redis.reader import AsyncReader, Reader

@@ -1,23 +1,24 @@
-"""Both clients work when packaged and installed with the commands of their READMEs.
+"""Both clients work when packaged and installed with the commands of the manual.
 
 No registry is contacted. .ci/run provides OLDEST_WHEELS, a folder with the oldest versions that
 client/pyproject.toml allows, and OLDEST_TSC, the oldest TypeScript that the README names.
 """
 
-import asyncio
 import os
 import shutil
 import sys
-from asyncio.subprocess import PIPE, STDOUT
 
 import pytest
 import pytest_asyncio
 
 from tests.integration.fixtures.node_rig import needs_node
-from tests.unit.documents import ROOT, fences, page
+from tests.integration.fixtures.packages_rig import commit_all, files_of, shell
+from tests.unit.documents import ROOT, fences, page, sections
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 WHEELS, TSC = os.environ.get("OLDEST_WHEELS"), os.environ.get("OLDEST_TSC")
+RECIPES = sections(page("docs/operations/install.md"), 2)
+needs_wheels = pytest.mark.skipif(WHEELS is None, reason="OLDEST_WHEELS is not set")
 needs_npm = pytest.mark.skipif(shutil.which("npm") is None, reason="npm is not installed")
 USES_TYPES = """
 import { Client, Refused, type Rank, type Written } from "tallyring-client";
@@ -38,30 +39,21 @@ const wrong: string = me.rank;
 """
 
 
-async def shell(command, folder, **variables):
-    """Run a command that must succeed, without access to the checkout's modules."""
-    inherited = {
-        name: value for name, value in os.environ.items() if not name.startswith(("PYTHONP", "PIP"))
-    }
-    process = await asyncio.create_subprocess_shell(
-        command, cwd=folder, env=inherited | variables, stdout=PIPE, stderr=STDOUT
-    )
-    output = (await process.communicate())[0].decode()
-    assert process.returncode == 0, output
-    return output
-
-
 def examples(readme, language, url=""):
     text = "\n".join(block.body for block in fences(page(readme)) if block.info == language)
     return text.replace("http://127.0.0.1:7401", url).replace("http://127.0.0.1:7402", url)
 
 
-async def install(readme, built, folder, **variables):
-    """Build in a copy of the checkout, delete that, and install in `folder / "project"`."""
-    checkout, project = folder / "checkout", folder / "project"
+def copy_clients(checkout):
     ignored = shutil.ignore_patterns("build", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(ROOT / "client", checkout / "client", ignore=ignored)
-    in_checkout, in_project = examples(readme, "sh").splitlines()[:2]
+    return checkout
+
+
+async def install(heading, built, folder, **variables):
+    """Build in a copy of the checkout, delete that, and install in `folder / "project"`."""
+    checkout, project = copy_clients(folder / "checkout"), folder / "project"
+    in_checkout, in_project = fences(RECIPES[heading])[-1].body.splitlines()
     await shell(in_checkout, checkout, **variables)
     (package,) = checkout.glob(built)
     shutil.move(package, project)
@@ -69,30 +61,44 @@ async def install(readme, built, folder, **variables):
     await shell(in_project, project, **variables)
 
 
-@pytest.mark.skipif(WHEELS is None, reason="OLDEST_WHEELS is not set")
-async def test_the_wheel_runs_the_readme_in_a_new_environment(api, tmp_path):
-    project = tmp_path / "project"
+async def python_project(project):
+    """Create a folder with a virtual environment, and return the variables that activate it."""
     project.mkdir()
     await shell(f"'{sys.executable}' -m venv venv", project)
-    variables = {
+    return {
         "PATH": f"{project / 'venv/bin'}{os.pathsep}{os.environ['PATH']}",
         "PIP_CONFIG_FILE": os.devnull,
         "PIP_NO_INDEX": "1",
         "PIP_FIND_LINKS": WHEELS,
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     }
-    await install("client/README.md", "vendor", tmp_path, **variables)
+
+
+async def check_python_package(project):
+    await shell("venv/bin/python -c 'import tallyring.redis'", project)
+    (packages,) = project.glob("venv/lib/*/site-packages")
+    assert files_of(packages / "tallyring") == files_of(ROOT / "client/tallyring")
+    licenses = packages.glob("tallyring_client-*/licenses/LICENSE")
+    assert [path.read_text() for path in licenses] == [page("LICENSE")]
+
+
+@needs_wheels
+async def test_the_wheel_runs_the_readme_in_a_new_environment(api, tmp_path):
+    project = tmp_path / "project"
+    variables = await python_project(project)
+    await install("Python client", "vendor", tmp_path, **variables)
+    await check_python_package(project)
+    await shell("pip uninstall --yes redis hiredis", project, **variables)  # they are optional
     (project / "example.py").write_text(examples("client/README.md", "python", api.url))
     assert "not_ranked" in await shell("python example.py", project, **variables)
 
-    extra = "pip install 'tallyring-client[redis]' && python -c 'import tallyring.redis'"
-    await shell(extra, project, **variables)
-    (installed,) = project.glob("venv/lib/*/site-packages/tallyring")
-    assert files_of(installed) == files_of(ROOT / "client/tallyring")
 
-
-def files_of(folder):
-    return {path.relative_to(folder) for path in folder.rglob("*.*") if path.suffix != ".pyc"}
+@needs_wheels
+async def test_git_url_installs_the_python_client(tmp_path):
+    project, script = tmp_path / "project", fences(RECIPES["Python client"])[0].body
+    variables = await python_project(project)
+    await shell(await commit_all(copy_clients(tmp_path / "checkout"), script), project, **variables)
+    await check_python_package(project)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -104,7 +110,7 @@ async def node_project(tmp_path_factory):
     settings = {"offline": "true", "audit": "false", "update_notifier": "false"}
     settings["cache"] = str(tmp_path / "cache")
     variables = {f"npm_config_{name}": value for name, value in settings.items()}
-    await install("client/typescript/README.md", "*.tgz", tmp_path, **variables)
+    await install("TypeScript client", "*.tgz", tmp_path, **variables)
     return project
 
 
@@ -114,6 +120,7 @@ async def test_the_archive_runs_the_readme_in_an_empty_project(api, node_project
     example = examples("client/typescript/README.md", "js", api.url)
     (node_project / "example.js").write_text(f'import "tallyring-client/tls";\n{example}')
     assert "ann" in await shell("node example.js", node_project)
+    assert (node_project / "node_modules/tallyring-client/LICENSE").read_text() == page("LICENSE")
 
 
 @needs_npm

@@ -1,0 +1,155 @@
+"""The server recipes of docs/operations/install.md work outside the checkout.
+
+They install the pinned dependencies from pip's configured package index. The image is not built:
+its commands run on the installed wheel, with folders in place of volumes.
+"""
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import sys
+import tomllib
+from asyncio.subprocess import PIPE
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import aiohttp
+import pytest
+import pytest_asyncio
+
+from cluster.local_ring.agent import free_port
+from tests.integration.docs.test_docs_recipes import scripts
+from tests.integration.fixtures.packages_rig import commit_all, files_of, shell
+from tests.unit.documents import ROOT, page
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+PAGE = "docs/operations/install.md"
+VERSION = tomllib.loads(page("pyproject.toml"))["project"]["version"]
+PIP = {name: value for name, value in os.environ.items() if name.startswith("PIP_")} | {
+    "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+    "PIP_CONSTRAINT": str(ROOT / "constraints.txt"),
+    "PIP_BUILD_CONSTRAINT": str(ROOT / "constraints.txt"),
+    "PIP_COMPILE": "0",  # most modules are never imported
+}
+ISOLATED = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+
+
+def copy_sources(folder):
+    """Copy only the image's build context, which shows that it is enough to build the package."""
+    for name in re.findall(r"^!(.*)", page("deploy/Dockerfile.dockerignore"), re.MULTILINE):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        if (ROOT / name).is_dir():
+            ignored = shutil.ignore_patterns("__pycache__")
+            shutil.copytree(ROOT / name, folder / name, ignore=ignored)
+        else:
+            shutil.copy(ROOT / name, folder / name)
+    return folder
+
+
+async def install(script, folder):
+    """Run a recipe, and check that it installs the whole server. Returns the program's path."""
+    venv = folder / "venv"
+    await shell(script.replace("/opt/tallyring", str(venv)), folder, **PIP)
+    (packages,) = venv.glob("lib/*/site-packages")
+    for name in ("agent", "cluster"):
+        missing = files_of(ROOT / name) - files_of(packages / name)
+        assert {path.name for path in missing} <= {"README.md", "descriptions.toml"}
+    assert (packages / "pytest_tallyring.py").is_file()
+    await shell("venv/bin/python -c 'import agent.backups.s3_store'", folder)
+    assert VERSION in await shell("venv/bin/tallyring --version", folder)
+    return venv / "bin/tallyring"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def tallyring(tmp_path_factory):
+    """The program, installed from a wheel whose sources have been deleted."""
+    build, installation = scripts(PAGE, "From a wheel")
+    checkout, machine = copy_sources(tmp_path_factory.mktemp("src")), tmp_path_factory.mktemp("opt")
+    await shell(build, checkout, **PIP)
+    shutil.move(checkout / "dist", machine)
+    shutil.rmtree(checkout)
+    return await install(installation, machine)
+
+
+@asynccontextmanager
+async def running(*command, folder, **variables):
+    process = await asyncio.create_subprocess_exec(
+        *command, cwd=folder, env=ISOLATED | variables, stdout=PIPE
+    )
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.send_signal(signal.SIGINT)
+        await process.communicate()
+    assert process.returncode == 0
+
+
+async def get(session, url):
+    """The body of a successful response, or None."""
+    with suppress(aiohttp.ClientConnectionError):
+        async with session.get(url) as response:
+            return await response.text() if response.ok else None
+
+
+async def test_git_url_installs_the_server(tmp_path):
+    (script,) = scripts(PAGE, "From a Git URL")
+    await install(await commit_all(copy_sources(tmp_path / "src"), script), tmp_path)
+
+
+async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_path):
+    # The default ports belong to the tests of `tallyring try`, which may run concurrently.
+    program = (
+        "from cluster import cli, small_game;"
+        f" small_game.PORTS.update(eu={free_port()}, us={free_port()}); cli.main()"
+    )
+    command = tallyring.with_name("python"), "-c", program, "try", "--no-browser"
+    async with (
+        running(*command, folder=tmp_path) as process,
+        aiohttp.ClientSession() as session,
+    ):
+        banner = (await process.stdout.readuntil(b"Ctrl-C stops")).decode()
+        url = re.search(r"http://127\.0\.0\.1:\d+", banner)[0]
+        await eventually(lambda: get(session, f"{url}/v1/boards/trophies/entries/ada"))
+        assert await get(session, url) == page("agent/console/index.html")
+        assert await get(session, f"{url}/console/app.js") == page("agent/console/app.js")
+        served = json.loads(await get(session, f"{url}/openapi.json"))
+        assert served["paths"] == json.loads(page("docs/reference/openapi.json"))["paths"]
+
+
+async def test_wheel_runs_size_and_explains_that_bench_needs_a_checkout(tallyring, tmp_path):
+    await shell(f"'{tallyring}' size --players 1M", tmp_path)
+    assert "source checkout" in await shell(f"! '{tallyring}' bench", tmp_path)
+
+
+async def test_container_commands_start_a_region(tallyring, tmp_path):
+    _, script = scripts(PAGE, "Container image")
+    port = free_port()
+    (tmp_path / "run").mkdir()
+
+    def local(text):
+        text = re.sub(r"/(run|var/lib|etc)/tallyring", rf"{tmp_path}/\1", text)
+        return re.sub(r"[\d.]+:7401", f"127.0.0.1:{port}", text)
+
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc/agent.toml").write_text(local(page("deploy/agent.toml")))
+    credentials, start, show_token = local(script).replace("\\\n", "").splitlines()
+    credentials = credentials.partition("--entrypoint sh tallyring /")[2]
+    path = f"{tallyring.parent}{os.pathsep}{os.environ['PATH']}"
+    await shell(f"sh {shlex.quote(str(ROOT))}/deploy/{credentials}", tmp_path, PATH=path)
+    token = await shell(show_token.removeprefix("docker exec tallyring"), tmp_path)
+    arguments = json.loads(
+        local(re.findall(r"^CMD (.*)", page("deploy/Dockerfile"), re.MULTILINE)[-1])
+    )
+    settings = dict(re.findall(r"-e (\w+)=(\S+)", start))
+    async with (
+        running(tallyring, *arguments, folder=tmp_path, **settings),
+        aiohttp.ClientSession(headers={"Authorization": f"Bearer {token.strip()}"}) as session,
+    ):
+        await eventually(lambda: get(session, f"http://127.0.0.1:{port}/readyz?for=ranks"))
+        assert await get(session, f"http://127.0.0.1:{port}/v1/ring")
