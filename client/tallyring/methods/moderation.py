@@ -22,7 +22,7 @@ from tallyring.transport import path_of
 
 
 class ModerationMethods(BaseClient):
-    """Bans and erasures require the admin scope. They are retried, but never queued."""
+    """Bans, disqualifications and erasures need `admin`. They are retried, but never queued."""
 
     async def explain(
         self,
