@@ -1,4 +1,7 @@
-"""docs/operations/production.md runs on loopback, with a folder in place of the bucket."""
+"""docs/operations/production.md runs on loopback, with a folder in place of the bucket.
+
+The commands that need root are not run. The test starts the commands of the units that they enable.
+"""
 
 import json
 import re
@@ -23,9 +26,18 @@ async def stop(process):
     assert await process.wait() == 0
 
 
+def service_commands(script):
+    """The command of each unit that a script installs and enables."""
+    for name in re.search(r"systemctl enable --now (.*)", script)[1].split():
+        unit = f"deploy/{name}.service"
+        assert unit in script
+        assert re.search(r"useradd .* (\w+)", script)[1] in re.findall("User=(.*)", page(unit))
+        yield re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
+
+
 async def test_go_to_production(tmp_path):
     blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
-    credentials, config, agent, reader, check, scrape = blocks
+    credentials, config, services, check, scrape = blocks
     ports = {(region, shown): free_port() for region in REGIONS for shown in ("7401", "7501")}
     ring, bucket = tmp_path / "ring", tmp_path / "bucket"
     terminal = Terminal(ROOT, "")
@@ -50,7 +62,7 @@ async def test_go_to_production(tmp_path):
             own = re.sub(r'(= "(?:https://)?)eu\b', rf"\g<1>{region}", config)
             own = re.sub(r'rediss://[^"]+', redis.url, own)
             (folder / "agent.toml").write_text(local(own, region))
-            for command in (agent, reader):
+            for command in service_commands(services):
                 process = await terminal.start(f"exec {local(command, region)}")
                 stack.push_async_callback(stop, process)
 
