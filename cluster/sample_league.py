@@ -7,12 +7,14 @@ import random
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import date, timedelta
 from typing import Any
 
 import aiohttp
 
 from cluster.expected import BoardSpec
 from cluster.expected_windows import DAY_MS, WindowSpec
+from cluster.local_ring.ring import RingError
 
 # The long grace period lets `start_league` write the matches of earlier days.
 TROPHY_BOARD = BoardSpec(
@@ -27,7 +29,10 @@ TIERS = (
     {"name": "major", "relegate": 3, "bands": [{"name": "champion", "top": 1}], "size": "all"},
 )
 GROUPINGS = ({"name": "country"}, {"name": "league", "size": 6, "tiers": TIERS})
-POLL_S, SEATING_S = 0.25, 30.0
+# The earlier days are the same in every run. With this seed the first of 24 players, whom the
+# examples show, has a reward from yesterday and a seat in a full division today.
+HISTORY_SEED = 1990
+POLL_S, COMPLETE_S = 0.1, 120.0
 
 
 def win(
@@ -46,8 +51,9 @@ async def start_league(url: str, players: Sequence[str]) -> str:
     the tiers that follow. Returns yesterday's ID.
     """
     now_ms = time.time_ns() // 1_000_000
+    history = random.Random(HISTORY_SEED)
     entries = [
-        win(players, player, now_ms - days * DAY_MS, EARLIER_TROPHIES)
+        win(players, player, now_ms - days * DAY_MS) | {"add": history.randint(*EARLIER_TROPHIES)}
         for days in (2, 1)
         for player in players
     ]
@@ -61,15 +67,26 @@ async def start_league(url: str, players: Sequence[str]) -> str:
     return time.strftime("day:%Y-%m-%d", time.gmtime((now_ms - DAY_MS) // 1000))
 
 
-async def until_seated(url: str, player: str) -> None:
-    """Wait until a region has a player's seat in today's league."""
-    day = time.strftime("day:%Y-%m-%d", time.gmtime())
-    rank = f"{url}/v1/boards/trophies/entries/{player}?window={day}&group=league"
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-        with suppress(TimeoutError):  # a region was stopped; the game is played anyway
-            async with asyncio.timeout(SEATING_S):
-                while True:
-                    with suppress(aiohttp.ClientError):
-                        async with session.get(rank):
-                            return
-                    await asyncio.sleep(POLL_S)
+async def until_complete(url: str, players: Sequence[str], yesterday: str) -> None:
+    """Wait until a region serves yesterday's rewards, and each player's name and seat of today.
+
+    Raises:
+        RingError: it does not after COMPLETE_S.
+    """
+    today = f"day:{date.fromisoformat(yesterday.removeprefix('day:')) + timedelta(days=1)}"
+    paths = [f"entries/{player}?window={today}&group=league&profiles=true" for player in players]
+    paths += [f"windows/{yesterday}/final/{players[0]}?profiles=true"]
+    deadline_s = time.monotonic() + COMPLETE_S
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(COMPLETE_S)) as session:
+        for path in paths:
+            while not await _has_named_row(session, f"{url}/v1/boards/trophies/{path}"):
+                if time.monotonic() > deadline_s:
+                    raise RingError(f"{url} lacks sample data after {COMPLETE_S:.0f} s: {path}")
+                await asyncio.sleep(POLL_S)
+
+
+async def _has_named_row(session: aiohttp.ClientSession, url: str) -> bool:
+    with suppress(aiohttp.ClientError, TimeoutError):
+        async with session.get(url, raise_for_status=True) as response:
+            return bool((await response.json()).get("profile"))
+    return False

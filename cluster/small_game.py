@@ -20,7 +20,7 @@ from agent.errors import first_error
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
-from cluster.sample_league import TROPHY_BOARD, start_league, until_seated, win
+from cluster.sample_league import TROPHY_BOARD, start_league, until_complete, win
 from cluster.sample_profiles import add_profiles
 
 PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
@@ -55,11 +55,11 @@ async def run(
 
     Args:
         folder: where files are kept; None: they are temporary.
-        show: is called once the regions run, with the ID of a finished window.
+        show: is called once both regions serve the sample data, with the ID of a finished window.
         tell: is given a sentence when a region dies, and when it is back.
 
     Raises:
-        RingError: an agent did not start or stop.
+        RingError: an agent did not start, stop or serve the sample data.
     """
     stop = asyncio.Event()
     for number in ENDS:  # a second one changes nothing: what was started is always stopped
@@ -77,6 +77,9 @@ async def run(
                 others = [other.advertise for other in regions if other is not agent]
                 agent.settings["ring"]["seeds"] = others
                 agent.write_config()
+            # Matches start afterwards, so one region seats everyone and divisions are full.
+            for agent in regions:
+                await until_complete(agent.url, PLAYERS, finished)
             show(ring, finished)
             parts.create_task(_play(regions))
             for name in PORTS:
@@ -116,7 +119,6 @@ async def _write_past(regions: Sequence[LocalAgent]) -> None:
 
 async def _play(regions: Sequence[LocalAgent]) -> None:
     """Play for ever: four writes a second in all."""
-    await until_seated(regions[-1].url, PLAYERS[-1])  # by one region, so that divisions are full
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ANSWER_S)) as session:
         while True:
             now_ms = time.time_ns() // 1_000_000

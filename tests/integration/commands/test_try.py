@@ -113,14 +113,15 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
     assert done.stdout.endswith(" 120\n"), done.stderr
 
 
-def check_readme_screen(eu: str, us: str, folder: Path) -> None:
+def check_readme_screen(first: str, second: str, folder: Path) -> None:
     (example,) = fences(sections(page("README.md"), 2)["A game screen in one request"])
-    code = example.body.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
+    code, count = re.subn(r"Client\(\[.*?\]\)", f"Client({[first, second]})", example.body)
+    assert count == 1
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert re.fullmatch(
         r"(\d \w+ \S+ \d+ gold\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
-        r"division: \d of 6 \w+\nyesterday: \d+ of 24 \w+\n",
+        r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
         done.stdout,
     ), done.stdout + done.stderr
 
@@ -131,23 +132,25 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         assert max(map(len, text.splitlines())) <= 80
         assert re.search(r"region us.*kill -9 \d+$", text, re.MULTILINE)
         console, commands, league = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
+        write, read, client = commands.split("\n", 2)
+        eu, us = console.strip().rstrip("/"), read.rpartition(" ")[2].strip()
+        # These are not repeated: the banner means that both regions have all sample data.
+        check_readme_screen(us, eu, tmp_path)
+        check_readme_screen(eu, us, tmp_path)
         shell(f"cat {shlex.quote(str(tmp_path / 'opened'))}", console.strip())
 
-        write, read, client = commands.split("\n", 2)
         assert "ann: 30" in shell(write, "ann")
         shell(read, "ann is 25 of 25")
-        assert console.strip().rstrip("/") in client
+        assert eu in client
         shell(f"{client.strip()}; {read}", " 60 ")
-        check_readme(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
+        check_readme(eu, us, tmp_path)
         top = read.replace("rank trophies ann", "top trophies --window day")
         shell(read.replace("rank trophies ann", "rank trophies ada --profiles"), "Ada Okafor")
         export, country, division, tier, rewards = league.splitlines()
         assert "Finn Lindqvist" in shell(f"{export}; {country}", "Ada Okafor")
-        seat = re.search(r"league:(\w+)/", shell(f"{export}; {division}", "6 members"))
-        assert seat is not None
-        assert f"ada: {seat[1]} (by the window" in shell(f"{export}; {tier}", "ada")
+        assert "league:minor/" in shell(f"{export}; {division}", ": 6 members")
+        assert "ada: minor (by the window" in shell(f"{export}; {tier}", "ada")
         assert shell(f"{export}; {rewards}", "Ada Okafor").count("gold") == 3
-        check_readme_screen(console.strip().rstrip("/"), read.rpartition(" ")[2].strip(), tmp_path)
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)
