@@ -11,27 +11,28 @@ from cluster.commands.lazy import LazyGroup
 
 # By section of `tallyring --help`: where each command is, and its line there.
 COMMANDS = {
-    "Write": {
+    "Everyday": {
+        "try": ("try_ring.try_ring", "Start two local regions with a sample game."),
+        "status": ("status.status", "Check ring health and suggest fixes."),
+        "board": ("board.board", "List, show, define, reset and retire boards."),
         "add": ("scores.add", "Add to a score on a 'sum', 'mean' or 'trend' board."),
         "score": ("scores.score", "Submit a member's score."),
-        "assign": ("scores.assign", "Set a member's groups without a score."),
-        "counter": ("scores.counter", "Read or increment a counter."),
-        "profile": ("profiles.profile", "Set, show, import and export display names."),
-    },
-    "Read": {
         "top": ("scores.top", "Show a board's top-ranked members."),
         "rank": ("scores.rank", "Show a member's rank and neighbors."),
-        "among": ("scores.among", "Rank some members relative to each other."),
-        "groups": ("groups.groups", "List a grouping's groups and their sizes."),
         "explain": ("explain.explain", "Explain a member's score and rank."),
+    },
+    "Players and counters": {
+        "among": ("scores.among", "Rank some members relative to each other."),
+        "profile": ("profiles.profile", "Set, show, import and export display names."),
+        "assign": ("scores.assign", "Set a member's groups without a score."),
+        "groups": ("groups.groups", "List a grouping's groups and their sizes."),
+        "tier": ("tiers.tier", "Show, set, import and export a league's tiers."),
+        "counter": ("scores.counter", "Read or increment a counter."),
+    },
+    "Final standings": {
         "final": ("finals.final", "Show, export and verify final standings."),
         "finals": ("final_feed.finals", "List certified and revised final standings."),
-    },
-    "Boards": {
-        "board": ("board.board", "List, show, define, reset and retire boards."),
-        "tier": ("tiers.tier", "Show, set, import and export a league's tiers."),
         "certify": ("certify.certify", "Revise a window, or certify it without some agents."),
-        "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
     "Moderation": {
         "ban": ("bans.ban", "Hide a member from one board or all boards."),
@@ -43,26 +44,25 @@ COMMANDS = {
         "retract": ("results.retract", "Permanently retract one result."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),
     },
-    "Ring": {
-        "status": ("status.status", "Check ring health and suggest fixes."),
+    "Operations": {
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),
         "reader": ("reader.reader", "Run a stateless server for rank reads."),
         "ring": ("ring.ring", "Inspect and manage the ring's agents."),
-        "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
+        "token": ("token.token", "Create an API token and its tokens file entry."),
+        "tls": ("tls.tls", "Create certificates for built-in TLS."),
+        "size": ("size.size", "Estimate the shards and machines needed per region."),
         "backup": ("backup.backup", "Back up a running or stopped agent."),
         "backups": ("backups.backups", "List and verify scheduled backups."),
         "restore": ("restore.restore", "Restore an agent's database from a backup."),
+        "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
         "import": ("import_cells.import_cells", "Import unreplicated data from a removed agent."),
-        "size": ("size.size", "Estimate the shards and machines needed per region."),
-        "token": ("token.token", "Create an API token and its tokens file entry."),
-        "tls": ("tls.tls", "Create certificates for built-in TLS."),
     },
-    "Development": {
-        "try": ("try_ring.try_ring", "Start two local regions with a sample game."),
+    "Testing and repair": {
         "demo": ("demo.demo", "Replay real data through a network partition."),
         "simulate": ("simulate.simulate", "Run deterministic protocol simulations with faults."),
         "chaos": ("chaos.chaos", "Inject faults into a local ring and verify totals."),
         "bench": ("bench.bench", "Run the benchmarks (requires a source checkout)."),
+        "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import shlex
 from pathlib import Path
 from typing import get_args
@@ -249,3 +250,13 @@ def test_the_options_make_up_a_definition() -> None:
         "key_retention": "2h",
         "score": {"min": 0, "max": 9},
     }
+
+
+def test_help_lists_everyday_commands_first_and_rare_ones_last():
+    sections = [
+        re.findall(r"^  (\w+)  ", text, re.MULTILINE)
+        for text in invoke("--help").output.split("\n\n")
+    ]
+    first, *_, last = filter(None, sections)
+    assert {"try", "status", "board", "add", "top", "rank"} <= set(first)
+    assert set(last) == {"simulate", "chaos", "bench", "demo", "rebuild"}
