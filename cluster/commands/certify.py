@@ -69,12 +69,12 @@ def certify(  # noqa: PLR0913 -- one per option
     if api.as_json:
         api.show(answer, str)
     else:
+        if changes:
+            _show_changes(changes)
         refused = answer.get("refuses") is not None
         for sentence in answer["says"][:1] if refused else answer["says"]:  # how far it is
             say(safe(sentence))
         show_table(_agents(answer))
-        if changes:
-            _show_changes(changes)
         say(_end(answer))
     if answer.get("refuses") is not None:
         raise SystemExit(1)
@@ -88,7 +88,7 @@ def _show_changes(changes: dict[str, Any]) -> None:
         )
         if sum(counts.values()) > changes["shown_max"]:
             title += f"; the best {changes['shown_max']} are listed"
-        table = Table("member", "", "certified", "revised", title=title)
+        table = Table("member", "change", "certified", "revised", title=title)
         for row in changes["members"]:
             after = f"banned until {row['banned_until']}" if "banned_until" in row else ""
             after = after or _result(row["after"])
@@ -121,7 +121,7 @@ def _reward(place: dict[str, Any]) -> str:
 
 
 def _agents(answer: dict[str, Any]) -> Table:
-    made = Table("agent", "region", "state", "agrees", "contact", "data as of", "")
+    made = Table("agent", "region", "state", "agrees", "contact", "data as of", "approval")
     for agent in answer["agents"]:
         agrees = "" if agent["agrees"] is None else ("yes" if agent["agrees"] else "no")
         contact = "this agent" if agent["contact"] is None else str(agent["contact"])

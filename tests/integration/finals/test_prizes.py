@@ -175,7 +175,9 @@ async def test_certified_winner_is_disqualified_and_each_result_is_yielded_once(
     }
     assert await preview(game, "paid", day) == (changes, [])
     said = await cli.says("certify", "paid", day, "--revise", "--dry-run")
-    assert "0 would enter, 1 leave and 2 change" in " ".join(said.split())
+    text = " ".join(said.split())
+    assert text.startswith("members: 0 would enter, 1 leave and 2 change member change certified")
+    assert "data as of approval" in text
     assert await revised(finals, game, "paid", day) == without(EVE)
 
     # Version 0 was replaced halfway. Its interrupted result is repeated, and the rest is skipped.
