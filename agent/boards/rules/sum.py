@@ -529,7 +529,8 @@ class SumCounting:
                 f"{writer.now_ms - at_ms} ms ago; this board retains idempotency keys for"
                 f" {self._retention_ms} ms",
                 field="at",
-                hint="the entry may already be counted; omit the key to skip deduplication",
+                hint="the entry may already be counted; omit the key to skip deduplication."
+                " If the agent has a manual clock, send that clock's time as `at`",
             )
         return at_ms
 

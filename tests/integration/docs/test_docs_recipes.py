@@ -5,12 +5,12 @@ import json
 import os
 import sys
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from tallyring import AsyncClient, OutOfRange, TallyringError
+from tallyring import AsyncClient, KeyExpired, OutOfRange, TallyringError
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
@@ -118,3 +118,22 @@ async def test_move_the_clock(tmp_path):
     async with LocalRing(("eu",), settings=settings) as ring:
         await Terminal(tmp_path, ring["eu"].url).run(f"exec > response.json\n{request}")
     assert json.loads((tmp_path / "response.json").read_text()) == json.loads(response)
+
+
+async def test_a_client_must_follow_the_manual_clock():
+    settings = {"agent": {"clock": "manual"}, "ring": {"shards": 1}}
+    future = datetime.now(UTC).replace(microsecond=0) + timedelta(days=7)
+    async with (
+        LocalRing(("eu",), settings=settings) as ring,
+        AsyncClient(ring["eu"].url) as plain,
+        AsyncClient(ring["eu"].url, clock=future.timestamp) as following,
+    ):
+        await plain.define("xp", rule="sum")
+        with pytest.raises(OutOfRange):  # the agent is in 1970
+            await plain.add("xp", "ann", 1)
+        await plain.request("POST", "/v1/clock", {"now": future.isoformat()})
+        with pytest.raises(KeyExpired) as rejected:
+            await plain.add("xp", "ann", 1)
+        assert "manual clock" in rejected.value.hint
+        await plain.add("xp", "ann", 10, at=future)
+        assert (await following.add("xp", "ann", 20)).score == {"all": 30}
