@@ -7,10 +7,10 @@ import { Disqualification } from "./disqualification.js";
 import { CertifiedResult, Final } from "./final.js";
 import { Friends } from "./friends.js";
 import { GroupPicker } from "./groups.js";
-import { html, useState } from "./html.js";
+import { html, useRef, useState } from "./html.js";
 import { Tiers, leaguesOf } from "./league.js";
 import { Outliers } from "./outliers.js";
-import { Card, ForGood, PlayerSearch, ProblemBox, Time } from "./parts.js";
+import { Card, ForGood, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
 import {
@@ -40,6 +40,7 @@ function selected(requested, { windows }, listed) {
 export function Board({ name, options, caller }) {
   const { data, problem, reload } = usePolled(() => loadBoard(name), everyMs, name);
   const [edits, setEdits] = useState(0);
+  const disqualifyCard = useRef();
   if (!data) return html`<h1>${name}</h1><${ProblemBox} problem=${problem} />`;
   const { board, tag, windows } = data;
   const { definition } = board;
@@ -63,6 +64,10 @@ export function Board({ name, options, caller }) {
     reload();
   };
   const find = (value) => show({ member: value });
+  const disqualify = (value) => {
+    find(value);
+    openCard(disqualifyCard);
+  };
   let View = final ? Final : Current;
   if (member) View = final ? CertifiedResult : Around;
   // Divisions are formed anew in each window, so only the grouping carries over.
@@ -91,11 +96,13 @@ export function Board({ name, options, caller }) {
     ${version && Number(version) < final.version && html`<article class="problem" role="status">
       Version ${version} was replaced. <a href=${boardLink(name, { window, group, member })}>Show the current version</a>
     </article>`}
-    <${View} key=${`${window} ${member} ${group} ${version} ${stamp}`} view=${view} member=${member} stage=${state} />
+    <${View} key=${`${window} ${member} ${group} ${version} ${stamp}`} view=${view} member=${member} stage=${state}
+      disqualify=${mayChange && disqualify} />
     ${member && html`<p><button class="quiet" onClick=${() => show({ member: "" })}>← top ranks</button></p>`}
     ${leaguesOf(definition).map((league) => html`<${Card} key=${`league ${league.name}`} title=${`Tiers of ${league.name}`}>
       <${Tiers} view=${view} league=${league} /><//>`)}
-    ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" title="Disqualify or reinstate">
+    ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" cardRef=${disqualifyCard}
+      title="Disqualify or reinstate">
       ${member
         ? html`<${Disqualification} key=${`${window} ${member}`} view=${view} member=${member}
             isFinal=${Boolean(final)} changed=${changed} />`

@@ -21,7 +21,15 @@ const queryOf = ({ group, version }) =>
   new URLSearchParams({ profiles: true, ...(group && { group }), ...(version && { version }) });
 const groupLinks = ({ board, window, version }) => (group) => boardLink(board, { window, group, version });
 
-export function Final({ view }) {
+// An erased member has no ID to disqualify.
+const actionColumn = (disqualify) => ["action", ({ member, banned }) => {
+  const label = banned ? "Review" : "Disqualify";
+  return member !== null && html`<button class="quiet small" aria-label=${`${label} ${member}`}
+    onClick=${() => disqualify(member)}>${label}</button>`;
+}, "detail"];
+
+// `disqualify` opens the form for a member; it is false if the caller lacks the permission.
+export function Final({ view, disqualify }) {
   const paging = usePaging();
   const { group, noun } = view;
   const urlOf = (version) => `${pathOfFinal(view)}?${queryOf({ group, version })}`;
@@ -36,7 +44,8 @@ export function Final({ view }) {
     <${ProblemBox} problem=${page?.conflict && CONFLICT} />
     ${page && html`<${Versions} view=${view} page=${page} />`}
     <${RankPage} title=${title} page=${page} problem=${problem} paging=${paging} noun=${noun}
-      groupLink=${groupLinks(view)} actions=${actions} intro=${certificateWords} />
+      groupLink=${groupLinks(view)} extra=${disqualify && actionColumn(disqualify)}
+      actions=${actions} intro=${certificateWords} />
     ${group && html`<p><a href=${groupLinks(view)("")}>← all ${noun}s</a></p>`}`;
 }
 

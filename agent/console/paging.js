@@ -54,8 +54,8 @@ function RankJump({ jump }) {
 }
 
 // The previous page stays visible while the next one loads, so that the layout does not jump.
-// `title` and `intro` are functions of the page.
-export function RankPage({ title, intro, page: loaded, problem, paging, noun, groupLink, actions }) {
+// `title` and `intro` are functions of the page. `extra` is one more column.
+export function RankPage({ title, intro, page: loaded, problem, paging, noun, groupLink, extra, actions }) {
   const last = useRef();
   if (loaded || problem) last.current = loaded;
   const page = last.current;
@@ -71,7 +71,7 @@ export function RankPage({ title, intro, page: loaded, problem, paging, noun, gr
       ${page && intro && html`<p class="note">${intro(page)}</p>`}
       ${isPastEnd && html`<p role="status">The ranking ends at position ${number(page.total)}.</p>`}
       ${page && !isPastEnd && html`<${Ranks} entries=${page.entries} noun=${noun} groupLink=${groupLink}
-        marked=${paging.rank && page.entries[paging.rank - 1 - page.offset]} />`}
+        extra=${extra} marked=${paging.rank && page.entries[paging.rank - 1 - page.offset]} />`}
       <div class="actions"><${Pager} page=${loaded} paging=${paging} />${actions}</div>
     </article>`;
 }

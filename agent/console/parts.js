@@ -28,12 +28,18 @@ export function Table({ columns: all, rows, keyOf, marked, stacks }) {
 }
 
 // A section to open: its content is made, and loads its data, once it is open.
-export function Card({ title, children }) {
+// `cardRef` lets `openCard` open it from elsewhere on the page.
+export function Card({ title, cardRef, children }) {
   const [open, setOpen] = useState(false);
-  return html`<details class="card" onToggle=${(event) => setOpen(event.target.open)}>
+  return html`<details class="card" ref=${cardRef} onToggle=${(event) => setOpen(event.target.open)}>
     <summary>${title}</summary>
     ${open && children}
   </details>`;
+}
+
+export function openCard({ current: details }) {
+  details.open = true;
+  details.querySelector("summary").focus();
 }
 
 // A change that nobody can undo. Its button comes with what is lost, which `look` finds out.

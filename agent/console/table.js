@@ -39,7 +39,7 @@ export function GroupPlace({ place, href }) {
 }
 
 // `marked` is the highlighted row. `groupLink` returns the URL of a group in certified rows.
-// `extra` is one more column, as [title, function of a row].
+// `extra` is the last column, as [title, function of a row, kind].
 export function Ranks({ entries, noun, marked, groupLink, extra }) {
   if (!entries.length) return html`<p>No scores in this window yet.</p>`;
   const groupings = [...new Set(entries.flatMap((row) => Object.keys(row.groups ?? {})))].sort();
@@ -55,9 +55,9 @@ export function Ranks({ entries, noun, marked, groupLink, extra }) {
     entries.some((row) => row.move !== undefined) && ["move", (row) => html`<${Move} move=${row.move} />`],
     entries.some((row) => row.band !== undefined) && ["band", (row) => html`<${Band} name=${row.band} />`],
     ...groupings.map((name) => [name, place(name), "detail"]),
-    extra,
     entries.some((row) => row.reached_at)
       && ["reached", (row) => html`<${Time} at=${row.reached_at} />`, "optional"],
+    extra,
   ];
   return html`
     <${Table} columns=${columns} rows=${entries} marked=${marked} stacks

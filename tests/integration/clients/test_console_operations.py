@@ -277,6 +277,28 @@ async def test_a_winner_is_disqualified_and_the_window_revised(tmp_path, page): 
         await page.goto("about:blank")
 
 
+async def test_a_row_of_final_standings_opens_its_disqualification(tmp_path, page):  # noqa: F811
+    async with certifying_api(tmp_path) as api:
+        await certified(api, ann=3, eve=9)
+        await page.goto(f"{api.url}/#/boards/b?window={DAY}")
+        actions = page.locator("tbody").get_by_role("button")
+        await expect(actions).to_have_text(["Disqualify", "Disqualify"])
+        await page.get_by_role("button", name="Disqualify eve").click()
+        await expect(page.get_by_text("Disqualify or reinstate")).to_be_focused()
+        await page.get_by_label("Reason for the disqualification").fill("a bot")
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_text("eve was disqualified")).to_be_visible()
+        (row,) = (await api.get("/v1/disqualifications?board=b")).body["disqualifications"]
+        assert (row["member"], row["window"], row["reason"]) == ("eve", DAY, "a bot")
+
+        await page.get_by_text("Disqualify or reinstate").click()
+        await page.get_by_role("button", name="top ranks").click()
+        await expect(actions).to_have_text(["Review", "Disqualify"])
+        await actions.first.click()
+        await expect(page.get_by_role("button", name="Reinstate eve")).to_be_visible()
+        await page.goto("about:blank")
+
+
 async def test_player_page_lists_disqualifications(tmp_path, page):  # noqa: F811
     async with certifying_api(tmp_path) as api:
         await certified(api, ann=3, eve=9)
