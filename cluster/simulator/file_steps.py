@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -24,8 +25,11 @@ def files_in(folder: Path) -> dict[str, bytes]:
 def before_each_step(act: Callable[[], None], *open_already: sqlite3.Connection) -> Iterator[None]:
     """Call `act` before each write, second half of a write, sync, renaming, removal and statement.
 
+    Background jobs finish before their submitter continues. Otherwise `act` would run on two
+    threads at once, and removing a trace callback while it runs would deadlock the interpreter.
+
     Args:
-        open_already: connections to watch, beside those that are opened meanwhile.
+        open_already: idle connections to watch, besides those that are opened meanwhile.
     """
     watched = [*open_already]
 
@@ -56,7 +60,14 @@ def before_each_step(act: Callable[[], None], *open_already: sqlite3.Connection)
 
         return called
 
+    submit = ThreadPoolExecutor.submit
+
+    def submit_and_wait(*arguments: Any, **named: Any) -> Future[Any]:
+        wait([job := submit(*arguments, **named)])
+        return job
+
     with ExitStack() as stack:
+        stack.enter_context(mock.patch.object(ThreadPoolExecutor, "submit", submit_and_wait))
         for name in ("write", "fsync", "fdatasync", "ftruncate", "unlink", "replace"):
             stack.enter_context(mock.patch.object(os, name, before(getattr(os, name))))
         stack.enter_context(mock.patch.object(os, "pwrite", in_halves(os.pwrite)))

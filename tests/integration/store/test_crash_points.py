@@ -133,6 +133,7 @@ def test_every_answered_commit_is_found_whatever_step_the_process_died_at(
     bench = SqliteBench(tmp_path / "store" / "t.db")
     states: list[Cells] = [{}]
     crashes = Crashes(bench.path, tmp_path / "copies")
+    bench.store.flush()  # waits for background jobs
     with before_each_step(crashes.copy, store_of(bench)._db):
         bench.store.begin(7)
         bench.begin_anew()
