@@ -79,7 +79,7 @@ class Rewards(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) -> GroupPlace:
         """The band, tier and move of a row, given its stored score and its `vacant_seats`."""
         league, bands = self.league(group[0]), self.groups.get(group[0], ())
-        shown = score / 10**league.decimals if league and league.decimals else score
+        shown = league.shown(score) if league else score
         return place_in(group, bands, league, rank, total, shown, (vacant or {}).get(group[0], 0))
 
 

@@ -79,11 +79,19 @@ class League(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     def move(self, division: str, rank: int, seats: int, score: float) -> Move | None:
         """The move of a rank; `score` as the API shows it."""
-        up, safe = self.lines(division, seats)
+        return self.move_by(self.lines(division, seats), rank, score)
+
+    def move_by(self, lines: tuple[int, int], rank: int, score: float) -> Move | None:
+        """As `move`, given the division's `lines`."""
+        up, safe = lines
         if rank <= up:
             least = score if self.min_score is None else self.min_score
             return "up" if (score <= least if self.order == "low" else score >= least) else None
         return "down" if rank > safe else None
+
+    def shown(self, score: int) -> float:
+        """A stored score as the API shows it."""
+        return score / 10**self.decimals if self.decimals else score
 
     def after(self, name: str, move: Move | None) -> str:
         """The tier that follows from a move."""

@@ -202,6 +202,13 @@ class ListReader:
         """A row's rank in its group. The first `rank - 1` rows are those that outrank it."""
         return 1 + self.index.count_before(group, row.rank - 1)
 
+    def last_rank_within(self, group: Group, group_rank: int) -> int:
+        """The overall rank up to which a group's rows have a `rank_in` of at most `group_rank`."""
+        if group_rank < 1:
+            return 0
+        numbers = self.index.rows(group, group_rank - 1, 1)
+        return numbers[0] + 1 if numbers else self.summary.members
+
     def places(self, row: FinalRow, rewards: Rewards) -> dict[str, GroupPlace]:
         """A row's places in its groups."""
         return {

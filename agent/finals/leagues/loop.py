@@ -8,10 +8,19 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import TypeVar
 
+from cachetools import TTLCache
+
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.errors import Unavailable
 from agent.finals.leagues.keeper import Keeper
-from agent.finals.leagues.moves import Decision, Moves, MovesQuery, decisions_in, moves_in
+from agent.finals.leagues.moves import (
+    Decision,
+    DivisionLines,
+    Moves,
+    MovesQuery,
+    decisions_in,
+    moves_in,
+)
 from agent.finals.shard_calls import Survey
 from agent.finals.supply import Need, Supply
 from agent.region.shard_client import ShardCall, Shards
@@ -19,6 +28,7 @@ from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
+from agent.store.final_list import Held
 from agent.store.job import Job, run_job
 from agent.store.pace import Pace
 from agent.store.readers import Readers
@@ -29,6 +39,7 @@ Result = TypeVar("Result")
 CHECK_S = 1.0  # for unreachable peers; only while a board has a league
 SEATING_WAIT_S = 3.0  # below the timeout of calls between shards
 PREVIEWED_S = 60.0  # for which a previewed window counts as late
+CACHED_LISTS_MAX, CACHED_S = 4, 30.0  # lists whose division lines are kept, and for how long unused
 
 SHARD_DECISIONS: ShardCall[tuple[bytes, bytes], list[Decision]]
 SHARD_DECISIONS = ShardCall("league_decisions", tuple[bytes, bytes], list[Decision])
@@ -59,6 +70,8 @@ class Leagues:
         self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
         self._lists, self._pace = readers.store.lists, Pace()
+        self._lines: TTLCache[tuple[Held, str], DivisionLines]
+        self._lines = TTLCache(CACHED_LISTS_MAX, CACHED_S)
         self._surveyed: object = None
         self._keeper = Keeper(self)
         self._loop = BackgroundLoop("leagues", self._turn, retry_s=CHECK_S)
@@ -99,7 +112,9 @@ class Leagues:
         ended, self._next_turn = self._next_turn, asyncio.Event()
         try:
             if not self._keeper.has_leagues:
+                self._lines.clear()
                 return None
+            self._lines.expire()
             self._pace = Pace()
             await self._keeper.turn()
         finally:
@@ -153,13 +168,15 @@ class Leagues:
         try:
             if self.shard:
                 return await SHARD_MOVES.ask(self._shards, 0, query)
-            return await run_job(partial(self._read_moves, query))
+            key = query.held, query.grouping
+            lines = self._lines[key] = self._lines.get(key, {})  # assigning renews the entry
+            return await run_job(partial(self._read_moves, query, lines))
         except ValueError:
             self._supply.request(query.held, Need.CURRENT)
             raise Unavailable("busy", "the final standings are being fetched") from None
         finally:
             self._pace = Pace()  # the job has rested by itself
 
-    def _read_moves(self, query: MovesQuery, job: Job) -> Moves:
+    def _read_moves(self, query: MovesQuery, lines: DivisionLines, job: Job) -> Moves:
         with self._lists.open(query.held) as reader:
-            return moves_in(reader, query, job.rest)
+            return moves_in(reader, query, job.rest, lines)

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
+from agent.boards.final_rewards import Group
 from agent.boards.finals import kind_in
+from agent.boards.tiers import League
+from agent.crdt.group import tier_of_division
 from agent.crdt.slot import Kind
 from agent.shards import shard_of
 from agent.store.final_list import Held, ListReader, Paced
@@ -13,6 +16,10 @@ from agent.store.finals import final_in
 from agent.store.reads import Snapshot
 
 PACE_ROWS = 10
+CACHED_DIVISIONS_MAX = 400_000  # about 270 bytes each; 10,000,000 rows in divisions of 25
+
+DivisionLines: TypeAlias = dict[tuple[str, int], tuple[int, int]]
+"""`League.lines` converted to overall ranks, by division and number of vacant seats."""
 
 
 class Decision(NamedTuple):
@@ -78,11 +85,16 @@ def decisions_in(
     return decisions
 
 
-def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
-    """Read moves by the rules that were certified with the list. Raises ValueError if corrupt."""
+def moves_in(reader: ListReader, query: MovesQuery, pace: Paced, cache: DivisionLines) -> Moves:
+    """Read moves by the rules that were certified with the list. Raises ValueError if corrupt.
+
+    Args:
+        cache: pass the same one with all queries for a list and grouping, from any thread. Each
+            division's index is then read once, although its rows are spread over the whole list.
+    """
     rewards, rows = reader.summary.header.rewards, []
     league = None if rewards is None else rewards.league(query.grouping)
-    if rewards is None or league is None:
+    if league is None:
         return Moves([], query.held.members)
     numbers = reader.numbers(None, query.offset, query.limit)
     for number in numbers:
@@ -91,9 +103,19 @@ def moves_in(reader: ListReader, query: MovesQuery, pace: Paced) -> Moves:
         row = reader.row(number)
         division = (row.groups or {}).get(query.grouping)
         if division and row.member and shard_of(row.member, query.shards) == query.shard:
-            group = query.grouping, division
-            rank, total = reader.rank_in(group, row), reader.index.size(group)
-            place = rewards.place(group, rank, total, row.score, row.vacant_seats)
-            played = place.tier or ""
-            rows.append(Moved(number, row.member, played, league.after(played, place.move or None)))
+            vacant = (row.vacant_seats or {}).get(query.grouping, 0)
+            if (lines := cache.get((division, vacant))) is None:
+                lines = _overall_lines(reader, league, (query.grouping, division), vacant)
+                if len(cache) < CACHED_DIVISIONS_MAX:
+                    cache[division, vacant] = lines
+            played = tier_of_division(division)
+            move = league.move_by(lines, row.rank, league.shown(row.score))
+            rows.append(Moved(number, row.member, played, league.after(played, move)))
     return Moves(rows, query.offset + len(numbers))
+
+
+def _overall_lines(
+    reader: ListReader, league: League, group: Group, vacant_seats: int
+) -> tuple[int, int]:
+    up, safe = league.lines(group[1], reader.index.size(group) + vacant_seats)
+    return reader.last_rank_within(group, up), reader.last_rank_within(group, safe)

@@ -129,7 +129,7 @@ class _Process:
         if (database := self._first().disk.list_of(*query.held[:2])) is None:
             raise Unavailable("busy", "the list is being fetched")
         with lists.opened(database) as reader:
-            return moves_in(reader, query, unpaced)
+            return moves_in(reader, query, unpaced, {})
 
 
 class LeagueWorld(ShardedWorld):
