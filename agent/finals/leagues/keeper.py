@@ -1,17 +1,25 @@
-"""The work that keeps one shard's tiers and seats current. All I/O goes through a `Host`.
+"""Keeps one shard's tiers and seats current. All I/O goes through a `Host`.
 
-A window is certified only with everyone seated in the tier that the earlier windows decided. For
-each league, a turn therefore:
+Invariant: a window is certified only when each member with a score has a seat in the tier that the
+earlier windows, or an administrator, gave it. Certification waits until `State.seated` lists the
+window with an LSN after which the window has not changed. The keeper alone sets `State.seated`.
 
-1. applies the certified lists that are new, a slice per commit, with the progress in a cell;
-2. lets entries seat their members, up to the oldest window with cells that is not certified;
-3. searches those windows for members that need a seat, if anything may have left some;
-4. reports the closed windows without any, for which certification waits (`State.seated`).
+A turn keeps the invariant by taking these steps in order:
 
-Certified windows are searched too while they have late members, so that a dry run finds the seats
-that its revision will have.
+1. Apply each newly certified list to the members' tiers. Tiers are about to change, so the league's
+   windows are first removed from `State.seated`.
+2. Allow entries to seat their members in windows up to the oldest uncertified one that has cells.
+   Tiers in later windows depend on its result, so their members wait.
+3. Search that window for members whose seat is missing or in the wrong tier, and seat them. Each
+   such member is assigned to one agent (seats.py).
+4. After steps 1 to 3 for all leagues, list in `State.seated` the windows whose last search began
+   after they closed and left no member to another agent.
 
-Only step 1 has to be resumed after a crash. A new process searches again.
+Step 3 also covers certified windows that are being revised or have late members, so that a dry run
+shows the seats that the revision will have.
+
+Step 1 commits its progress with each slice of the list, and resumes there after a crash. Searches
+are recorded only in memory, so a new process repeats them.
 """
 
 from __future__ import annotations
@@ -43,15 +51,15 @@ from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
 
-PAGE_ROWS = 1_000  # of a list, per query
+PAGE_ROWS = 1_000  # rows of a list per query to shard 0
 SLICE_MEMBERS = 250  # per commit
-CHANGED_MAX = 10_000  # members to check one by one; for more, their windows are searched
-PATIENCE_S = 10.0  # per agent, before it seats the others' members in a closed window
+CHANGED_MAX = 10_000  # changed members to check individually; more cause a full search
+PATIENCE_S = 10.0  # the nth agent by name waits n times this before it seats its peers' members
 _CORRECTIONS = frozenset({Kind.ADJUSTMENT, Kind.OVERLAY})
 
 
 class Host(Protocol):
-    """The agent around a keeper. Any awaited call may raise a `TallyringError`."""
+    """The keeper's interface to its agent. Any awaited call may raise a `TallyringError`."""
 
     shard: int
     shards: int
@@ -60,13 +68,13 @@ class Host(Protocol):
         """The newest durable state."""
 
     def now_ms(self) -> int:
-        """The boards' time."""
+        """The time that selects the current window, which a manual clock may set."""
 
     def steady_s(self) -> float:
-        """A clock for waiting."""
+        """A monotonic clock, for timeouts."""
 
     def unreachable(self) -> Collection[str]:
-        """The peers whose writes do not arrive."""
+        """The peers whose writes are not reaching this agent."""
 
     def late_windows(self) -> Collection[bytes]:
         """The certified windows that may have members without a seat."""
@@ -88,7 +96,12 @@ class Host(Protocol):
 
 
 class _Search(NamedTuple):
-    """A finished search of a window, which began at `lsn` and left `others` unseated."""
+    """A completed search of a window for members that need a seat.
+
+    lsn, is_closed: this shard's LSN, and whether this agent had closed the window, at the start.
+    others: the number of members that it left for other agents to seat.
+    ended_s: by `Host.steady_s`.
+    """
 
     lsn: int
     is_closed: bool
@@ -98,12 +111,15 @@ class _Search(NamedTuple):
 
 @dataclass(slots=True)
 class _Progress:
-    """What this process knows of one league.
+    """The in-memory state of one league. A window is identified by its space.
 
-    applied: the progress cells of finished lists. after: older windows need no further look.
-    upcoming: the current window, or else the next.
-    windows: the spaces with cells. changed: members whose tier or score an administrator has set.
-    searches: by space; replaced by an empty one when they may have missed a member.
+    applied: the progress keys of the lists that are fully applied.
+    after: windows up to this one have expired, so their decisions are not requested.
+    upcoming: the current window, or the next if none is current.
+    windows: the windows that have cells in this shard.
+    changed: members whose tier or score an administrator has set since the last turn.
+    searches: the last search of each window. To invalidate them, assign a new dict: a running
+        search holds the old one, so its result is discarded too.
     due: the windows to search, each with its decision if it is certified.
     """
 
@@ -130,16 +146,17 @@ class Keeper:
         self._seen = host.state()
         self._agents: set[str] = set()
         self._late: set[bytes] = set()
-        self.is_due, self._is_waiting = True, False  # it waits for what no commit announces
+        self.is_due = True
+        self._is_waiting = False  # for something that no commit signals, so every turn checks it
         self._find_leagues(self._seen.catalog)
 
     @property
     def has_leagues(self) -> bool:
-        """Whether any board has one."""
+        """Whether any board has a league."""
         return bool(self._leagues)
 
     def has_seated(self, space: bytes) -> bool | None:
-        """Whether all members of a late window have seats; None if the last turn could not look."""
+        """Whether all members of a late window have seats; None if it has no valid search."""
         searches = [
             progress.searches.get(space)
             for progress in self._leagues.values()
@@ -153,6 +170,7 @@ class Keeper:
         )
 
     def _find_leagues(self, catalog: Catalog) -> None:
+        """Follow a new catalog. A league keeps its progress unless its own definition changed."""
         known, self._leagues, self._catalog = self._leagues, {}, catalog
         for league in (league for board in catalog for league in leagues_of(board)):
             progress = known.get(key := (league.space, league.grouping.name))
@@ -161,7 +179,7 @@ class Keeper:
             progress.league, self._leagues[key] = league, progress
 
     def committed(self, commit: Commit) -> bool:
-        """Note what a commit has changed; returns whether a turn is due."""
+        """Invalidate the searches that a commit has outdated; return whether a turn is due."""
         state, before, self._seen = commit.state, self._seen, commit.state
         if state.catalog is not self._catalog:
             self._find_leagues(state.catalog)
@@ -196,13 +214,13 @@ class Keeper:
             progress.changed, progress.searches = set(), {}
 
     async def turn(self) -> None:
-        """Do everything that is due."""
+        """Run all steps if any work is due. Raises the first error after trying every league."""
         state = self._host.state()
         if not state.caught_up or state.agent not in state.ring.names():
             return
         agents = {*state.ring.names()} - {*self._host.unreachable()}
         for progress in self._leagues.values():
-            if self._agents - agents:  # a lost agent may have left members
+            if self._agents - agents:  # members left to an unreachable agent must be reassigned
                 progress.searches, self.is_due = {}, True
             upcoming = progress.league.counted.series.upcoming(self._host.now_ms())
             self.is_due |= upcoming != progress.upcoming
@@ -220,13 +238,14 @@ class Keeper:
             except TallyringError as error:  # such as a missing list; other leagues continue
                 progress.searches, self.is_due = {}, True
                 errors.append(error)
-        is_waiting, self._is_waiting = self._is_waiting, True  # repeat if this commit fails
+        is_waiting, self._is_waiting = self._is_waiting, True  # retry if the report fails
         await self._report_seated()
         self._is_waiting = is_waiting
         if errors:
             raise errors[0]
 
     async def _advance(self, progress: _Progress) -> None:
+        """Run steps 1 to 3 for one league."""
         host, league = self._host, progress.league
         collected = host.state().marks.collected(league.counted.marks)
         decisions = await host.decisions(league.prefix, progress.after)
@@ -250,7 +269,7 @@ class Keeper:
     def _undecided(
         self, progress: _Progress, decisions: dict[bytes, Decision]
     ) -> dict[bytes, Window]:
-        """The late windows and those being revised, and then the first uncertified one."""
+        """The windows to search, oldest first: late or being revised, then one uncertified."""
         state, windows = self._host.state(), {}
         for space in sorted(progress.windows):
             placed, decision = state.catalog.placed(space), decisions.get(space)
@@ -263,6 +282,11 @@ class Keeper:
         return windows
 
     async def _apply(self, progress: _Progress, decision: Decision, source: Held) -> None:
+        """Apply the remaining rows of one of a window's lists (step 1).
+
+        The current list gives each member its next tier. A list that a revision replaced returns
+        its members to the tier that they played in, unless the current list also has them.
+        """
         host, league, (version, current, *_) = self._host, progress.league, decision
         name, window_id = league.grouping.name, current.space[len(league.counted.prefix) :].decode()
         key = tier.progress_key(league.space, name, window_id, version, current.hash, source.hash)
@@ -289,6 +313,11 @@ class Keeper:
         progress.applied.add(key)
 
     async def _seat(self, progress: _Progress, window: Window, changed: Sequence[bytes]) -> None:
+        """Seat a window's members (step 3), repeating its search only when necessary.
+
+        After one search of an open window, entries seat their own members, so only `changed` need
+        a check. A closed or certified window needs a search that began after its last change.
+        """
         host, league, state = self._host, progress.league, self._host.state()
         space = league.counted.space_of(window)
         closed, last = is_closed(space, state.agent, state), progress.searches.get(space)
@@ -300,7 +329,7 @@ class Keeper:
         elif last is None or not last.is_closed or changed or changed_since(state, space, last.lsn):
             await self._search(progress, window, self._agents)
         elif last.others:
-            # Their agent may be reachable and still unable to work, such as without its shard 0.
+            # Take over from a peer that is reachable but stuck, for example without its shard 0.
             patience_s = PATIENCE_S * (1 + sorted(self._agents).index(state.agent))
             if host.steady_s() - last.ended_s >= patience_s:
                 await self._search(progress, window, {state.agent})
@@ -309,12 +338,14 @@ class Keeper:
     def _among(
         self, league: BoardLeague, window: Window, members: Sequence[bytes], snapshot: Snapshot
     ) -> Unseated:
+        """Those of `members` that play in a window and need a seat."""
         space, slot = league.counted.space_of(window), league.grouping.slot
         seated = [key[1] for key in snapshot.values_of((space, each, slot) for each in members)]
         playing = sorted({*seated, *scored_among(snapshot, league, space, members)})
         return unseated(snapshot, league, window, playing, self._agents)
 
     async def _search(self, progress: _Progress, window: Window, agents: Collection[str]) -> None:
+        """Scan a window, and seat this agent's share when members are divided among `agents`."""
         league, searches, state = progress.league, progress.searches, self._host.state()
         space, others = league.counted.space_of(window), 0
         decision = progress.due[space]
@@ -336,7 +367,7 @@ class Keeper:
         searches[space] = _Search(state.lsn, closed, others, self._host.steady_s())
 
     async def _was_played(self, league: BoardLeague, decision: Decision) -> bool:
-        """Whether a window was certified with a league. The revision of a lost list has it."""
+        """Whether a window was certified with this league; assumed if its list is unavailable."""
         with suppress(Unavailable):
             query = MovesQuery(decision.current, league.grouping.name, 0, 0, 0, 1)
             return (await self._host.moves(query)).end == 0
@@ -348,13 +379,17 @@ class Keeper:
         await self._host.rest()
 
     async def _report_seated(self) -> None:
-        """A search that seated anyone has changed its window, so only the next one counts."""
+        """Update `State.seated` (step 4).
+
+        A search that seated anyone has changed the window after its own LSN. Certification
+        therefore waits for a further search that finds nobody.
+        """
         seated = {
             (space, name): search.lsn
             for (_, name), progress in self._leagues.items()
             for space, search in progress.searches.items()
             if search.is_closed and not search.others
-            # A revision waits for a turn that knows of it, and so of all earlier ones.
+            # A turn that has seen the revision has also applied all earlier windows' lists.
             if (decision := progress.due[space]) is None or decision.is_revising
         }
         if seated != self._host.state().seated:
@@ -362,6 +397,9 @@ class Keeper:
 
 
 def _rows_applied(key: Key, snapshot: Snapshot) -> int:
-    """A peer's progress counts once everything that it wrote before has arrived."""
+    """The offset at which to resume a list.
+
+    A peer's progress counts only once all of its earlier writes, and so its tiers, have arrived.
+    """
     cell = snapshot.cell(key)
     return cell[0].major if cell and cell[0].seq <= snapshot.state.vv.get(cell[0].inc, 0) else 0
