@@ -21,9 +21,13 @@ class Job:
 
     Once the task has left the context, `rest` and `wait` raise CancelledError in the thread, which
     therefore closes its own files.
+
+    Args:
+        times_max: the length of a rest while requests arrive, as a multiple of its step.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, times_max: float = pace.REST_TIMES_MAX) -> None:
+        self._times_max = times_max
         self._loop = asyncio.get_running_loop()
         self._step_began_s = time.monotonic()
         self._has_ended = False
@@ -40,7 +44,7 @@ class Job:
         """Rest if the step has lasted long enough. Call it more than once per millisecond."""
         step_s, is_serving = time.monotonic() - self._step_began_s, pace.is_serving()
         if step_s >= (SERVING_STEP_S if is_serving else STEP_S):
-            times = pace.REST_TIMES_MAX if is_serving else pace.REST_TIMES_MIN
+            times = self._times_max if is_serving else pace.REST_TIMES_MIN
             time.sleep(min(pace.REST_S_MAX, times * step_s))
             self._step_began_s = time.monotonic()
         if self._has_ended:
@@ -59,7 +63,9 @@ class Job:
         return result
 
 
-async def run_job(function: Callable[[Job], Result]) -> Result:
+async def run_job(
+    function: Callable[[Job], Result], times_max: float = pace.REST_TIMES_MAX
+) -> Result:
     """Run a function on a thread, as a job of the current task."""
-    with Job() as job:
+    with Job(times_max) as job:
         return await asyncio.to_thread(function, job)

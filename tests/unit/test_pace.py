@@ -7,7 +7,7 @@ import pytest
 
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
-from agent.store.job import Job
+from agent.store.job import Job, run_job
 from agent.store.pace import Pace, RequestRate, ScanTimer, slowdown
 
 
@@ -41,6 +41,15 @@ async def test_a_job_takes_short_steps_once_requests_arrive(
     monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: requests_per_s)
     Job().rest()
     assert slept == pytest.approx(rests)
+
+
+async def test_an_urgent_job_limits_its_rests(monkeypatch):
+    slept, times = [], iter([0, 0.001, 0.001])
+    clock = SimpleNamespace(monotonic=times.__next__, sleep=slept.append)
+    monkeypatch.setattr("agent.store.job.time", clock)
+    monkeypatch.setattr("agent.store.pace.requests.per_s", lambda _: 10_000)
+    await run_job(Job.rest, times_max=1.0)
+    assert slept == pytest.approx([0.001])
 
 
 def waits(transfer, *backlog):

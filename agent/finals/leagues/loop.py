@@ -37,6 +37,7 @@ from agent.store.reads import Snapshot
 Result = TypeVar("Result")
 
 CHECK_S = 1.0  # for unreachable peers; only while a board has a league
+REST_TIMES_MAX = 1.0  # less than a scan's, because players wait for their seats
 SEATING_WAIT_S = 3.0  # below the timeout of calls between shards
 PREVIEWED_S = 60.0  # for which a previewed window counts as late
 CACHED_LISTS_MAX, CACHED_S = 4, 30.0  # lists whose division lines are kept, and for how long unused
@@ -69,7 +70,7 @@ class Leagues:
         self._previewed_s: dict[bytes, float] = {}
         self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
-        self._lists, self._pace = readers.store.lists, Pace()
+        self._lists, self._pace = readers.store.lists, Pace(REST_TIMES_MAX)
         self._lines: TTLCache[tuple[Held, str], DivisionLines]
         self._lines = TTLCache(CACHED_LISTS_MAX, CACHED_S)
         self._surveyed: object = None
@@ -115,7 +116,7 @@ class Leagues:
                 self._lines.clear()
                 return None
             self._lines.expire()
-            self._pace = Pace()
+            self._pace = Pace(REST_TIMES_MAX)
             await self._keeper.turn()
         finally:
             ended.set()
@@ -170,12 +171,12 @@ class Leagues:
                 return await SHARD_MOVES.ask(self._shards, 0, query)
             key = query.held, query.grouping
             lines = self._lines[key] = self._lines.get(key, {})  # assigning renews the entry
-            return await run_job(partial(self._read_moves, query, lines))
+            return await run_job(partial(self._read_moves, query, lines), REST_TIMES_MAX)
         except ValueError:
             self._supply.request(query.held, Need.CURRENT)
             raise Unavailable("busy", "the final standings are being fetched") from None
         finally:
-            self._pace = Pace()  # the job has rested by itself
+            self._pace = Pace(REST_TIMES_MAX)  # the job has rested by itself
 
     def _read_moves(self, query: MovesQuery, lines: DivisionLines, job: Job) -> Moves:
         with self._lists.open(query.held) as reader:
