@@ -40,12 +40,16 @@ class Coalescer(Generic[Subject, Request, Answer]):
         # While a call runs, the futures of the batches that wait for it.
         self._calling: dict[Subject, list[asyncio.Future[None]]] = {}
 
-    async def ask(self, subject: Subject, request: Request, *, alone: bool = False) -> Answer:
+    async def ask(
+        self, subject: Subject, request: Request, *, alone: bool = False, limit: int | None = None
+    ) -> Answer:
         """The answer to one request. What `call` raises, every request of the batch gets.
 
         alone: no other request is expected in this turn of the event loop.
+        limit: replaces `requests_max` as the size of a batch that this request no longer joins.
         """
-        while (batch := self._open.get(subject)) and len(batch[0]) < self._requests_max:
+        limit = limit or self._requests_max
+        while (batch := self._open.get(subject)) and len(batch[0]) < limit:
             batch[0].append(request)
             try:
                 return await _enlisted(batch[1])
@@ -61,7 +65,7 @@ class Coalescer(Generic[Subject, Request, Answer]):
                     await _enlisted(self._calling[subject])
                 following = self._calling[subject] = []
                 if len(requests) >= LINGER_REQUESTS_MIN:
-                    await self._linger(requests)
+                    await self._linger(requests, limit)
             finally:
                 if self._open.get(subject) is batch:
                     del self._open[subject]
@@ -80,11 +84,11 @@ class Coalescer(Generic[Subject, Request, Answer]):
                 future.set_result(answer)
         return first
 
-    async def _linger(self, requests: list[Request]) -> None:
+    async def _linger(self, requests: list[Request], limit: int) -> None:
         """Wait while the batch keeps growing: a call costs far more than a request in it."""
         size = 1
         for _ in range(LINGER_MAX):
-            if not size < len(requests) < self._requests_max:
+            if not size < len(requests) < limit:
                 return
             size = len(requests)
             await asyncio.sleep(0)  # a request needs two turns from its socket to its handler

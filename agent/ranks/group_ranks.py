@@ -93,7 +93,9 @@ class WithinGroup:
         above, below = (limit, 0) if cursor.backward else (0, limit)
         return await self._run(placed, Step("group_around", NO_SHARD, subject, above, below))
 
-    async def member(self, placed: BoardWindow, member: str, neighbors: int) -> View:
+    async def member(
+        self, placed: BoardWindow, member: str, neighbors: int, *, details: bool = True
+    ) -> View:
         """A member in its own group, with up to `neighbors` others on each side.
 
         If the selection has a name, a member of another group is not ranked.
@@ -102,15 +104,16 @@ class WithinGroup:
         home = shard_of(name, len(self._ranks.sets.shards))
         kind = "group_around" if neighbors else "group_rank"
         step = Step(kind, home, (*selection, name, b""), neighbors, neighbors)
-        view = await self._run(placed, step)
+        view = await self._run(placed, step, details=details)
         return await self.page(placed, 0, 0) if selection.name and not view.member else view
 
-    async def about(self, placed: BoardWindow, member: str) -> View:
+    async def about(self, placed: BoardWindow, member: str, *, details: bool = True) -> View:
         """A member without neighbors. Ranks within groups are never estimated."""
-        return await self.member(placed, member, 0)
+        return await self.member(placed, member, 0, details=details)
 
-    def _run(self, placed: BoardWindow, step: Step) -> Awaitable[View]:
-        return _when_indexed(placed, partial(self._ranks.run, placed, step, _GROUPS))
+    def _run(self, placed: BoardWindow, step: Step, *, details: bool = True) -> Awaitable[View]:
+        read = partial(self._ranks.run, placed, step, _GROUPS, details=details)
+        return _when_indexed(placed, read)
 
 
 class GroupSizes(NamedTuple):

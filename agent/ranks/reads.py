@@ -20,6 +20,7 @@ from agent.config import Config
 from agent.errors import Malformed, Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
+from agent.ranks.details import needs_details
 from agent.ranks.keys import least_as_of
 from agent.ranks.merge import Merged, Row, Slice
 from agent.ranks.sorted_sets import OwnShard, Reading, SortedSets, Step, Watermarks
@@ -27,6 +28,7 @@ from agent.shards import NO_SHARD, shard_of
 
 QUERIES_MAX = 256  # in one call, during which Redis serves no other client
 # With shards, Redis does much of the work. In short calls it does so while responses are sent.
+# Reads that then call their rows' shards are exempt: each batch costs up to one call per shard.
 SHARDED_QUERIES_MAX = 32
 ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
 SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
@@ -117,9 +119,8 @@ class Ranks:
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
         self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
-        self._coalescer = Coalescer(
-            self._answer, QUERIES_MAX if config.ring.shards == 1 else SHARDED_QUERIES_MAX
-        )
+        self._coalescer = Coalescer(self._answer, QUERIES_MAX)
+        self._is_sharded, self._has_details = config.ring.shards > 1, config.redis.details
         self.batch_size = 1
 
     async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
@@ -152,14 +153,16 @@ class Ranks:
         step = Step("around", NO_SHARD, cursor.member, above, below)
         return await self.run(placed, step.at(cursor.composite, placed.encoding))
 
-    def member(self, placed: BoardWindow, member: str, neighbors: int) -> Awaitable[View]:
+    def member(
+        self, placed: BoardWindow, member: str, neighbors: int, *, details: bool = True
+    ) -> Awaitable[View]:
         """A member, with up to `neighbors` others on each side. `member` is not empty."""
         kind = "around" if neighbors else "rank"
-        return self.run(placed, self._member_step(kind, member, neighbors))
+        return self.run(placed, self._member_step(kind, member, neighbors), details=details)
 
-    async def about(self, placed: BoardWindow, member: str) -> View:
+    async def about(self, placed: BoardWindow, member: str, *, details: bool = True) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
-        return await self.member(placed, member, 0)
+        return await self.member(placed, member, 0, details=details)
 
     async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
         """Several members without neighbors."""
@@ -211,12 +214,25 @@ class Ranks:
         return Step(kind, shard_of(name, len(self.sets.shards)), name, neighbors, neighbors)
 
     def run(
-        self, placed: BoardWindow, step: Step, decoder: Decoder | None = None
+        self,
+        placed: BoardWindow,
+        step: Step,
+        decoder: Decoder | None = None,
+        *,
+        details: bool = True,
     ) -> Awaitable[View]:
-        """Run a step together with the concurrent ones of its window and decoder."""
+        """Run a step together with the concurrent ones of its window and decoder.
+
+        Args:
+            details: whether the caller will look up the rows' `data` and exact times.
+        """
         # The waiting requests keep the board alive, so its ID identifies the definition.
         subject = id(placed.board), placed.window, decoder or _WHOLE
-        return self._coalescer.ask(subject, (placed, step), alone=self.batch_size == 1)
+        is_short = self._is_sharded and (
+            self._has_details or not (details and needs_details(placed))
+        )
+        limit = SHARDED_QUERIES_MAX if is_short else None
+        return self._coalescer.ask(subject, (placed, step), alone=self.batch_size == 1, limit=limit)
 
     def _answer(
         self, subject: _Subject, requests: Sequence[tuple[BoardWindow, Step]]

@@ -58,9 +58,9 @@ class MergedRanks(Ranks):
             self._sample, QUERIES_MAX
         )
 
-    async def about(self, placed: BoardWindow, member: str) -> View:
+    async def about(self, placed: BoardWindow, member: str, *, details: bool = True) -> View:
         """A member's rank: an estimate where that is within 1%, otherwise exact."""
-        view = await self.run(placed, self._member_step("local_rank", member))
+        view = await self.run(placed, self._member_step("local_rank", member), details=details)
         row, window = view.member, about(placed)
         if row is None:
             return view
@@ -73,7 +73,7 @@ class MergedRanks(Ranks):
             if rank is not None:
                 row, as_of = Ranked(rank, *row[1:]), least_as_of(as_of, view.as_of)
                 return View((row,), view.total, view.lsn, as_of, rank - 1, row, exact=False)
-        return await self.member(placed, member, 0)
+        return await self.member(placed, member, 0, details=details)
 
     async def _sample(self, window: object, requests: Sequence[BoardWindow]) -> Sequence[_Sampled]:
         sampled = self._histograms.get(window)  # the previous batch may have just stored it

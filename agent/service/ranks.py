@@ -226,9 +226,9 @@ async def member_answer(
     """A member's rank, if wanted with that in the window before; or NotRanked."""
     ranks = ranks_within(services, placed, group)
     if exact or neighbors:
-        view = await ranks.member(placed, member, neighbors)
+        view = await ranks.member(placed, member, neighbors, details=details)
     else:
-        view = await ranks.about(placed, member)
+        view = await ranks.about(placed, member, details=details)
     before = await _previous(services, placed, member, group) if previous else UNSET
     if view.member is None:
         error = _not_ranked(services, placed, member, view.total, group)
