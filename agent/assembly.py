@@ -20,9 +20,17 @@ from agent.backups.schedule import BackupSchedule
 from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.certifier import Certifier
+from agent.finals.changes import FinalChanges
+from agent.finals.conversion.converter import Converter
+from agent.finals.expired_bans import ExpiredBans
 from agent.finals.handover import Handover
+from agent.finals.late import LateChanges
 from agent.finals.leagues.loop import Leagues
+from agent.finals.making import ListMaker
+from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
+from agent.finals.previews import Previews
+from agent.finals.supply import Supply
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.frame import Kind
@@ -48,6 +56,7 @@ from agent.repair.range_calls import Ranges
 from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import ChunkLimits
 from agent.retention.collector import Collector
+from agent.retention.cutoff import Cutoff
 from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
@@ -133,7 +142,17 @@ def assemble(
     queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting)
     queue.start()
     stack.push_async_callback(queue.stop)
-    peers = Peers(config, secrets, queue, readers, ring_clock, local_shards)
+    # The lambdas refer to components that are built later, and that depend on the one built here.
+    peers = Peers(
+        config,
+        secrets,
+        queue,
+        readers,
+        ring_clock,
+        local_shards,
+        region_alarms=lambda: [*region_alarms(services).values()],
+        dropping=lambda: services.collector.dropping(),  # noqa: PLW0108
+    )
     projector = _build_projector(peers, rank_store, manual_clock)
     limits = ChunkLimits(config.gossip.chunk_rows_max, config.gossip.chunk_bytes_max)
     client = Client.for_agent(config, tracing)
@@ -141,11 +160,58 @@ def assemble(
     gossip = Gossip(peers, client, limits, SystemRandom())
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
-    collector = _build_collector(stack, peers, manual_clock, projector, len(shards.local))
-    certifier, finals = _build_certifier(stack, peers, client, manual_clock, shards, collector)
+    calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()
+    free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
+    lists.missing_bytes = partial(missing_bytes, store.path.parent, free_min_bytes, 1)
+    final_reads, scans = _open_readers(stack, store), _open_readers(stack, store)
+    cutoff = Cutoff(lambda: queue.state, partial(_retention_ms, peers, manual_clock))
+    own = OwnPart(queue, final_reads, scans, cutoff, calls.unreachable, peers.awaited_seeds)
+    converter = Converter(queue, final_reads, shards, calls, changes)
+    supply = Supply(
+        queue,
+        lists,
+        calls,
+        config.keeping.interval_s,
+        converter.list_of,
+        on_stored=lambda held: services.certifier.fetched(held),  # noqa: PLW0108
+    )
+    late = LateChanges(queue, scans, shards, supply)
+    maker = ListMaker(queue, lists, shards, own, supply)
+    expired_bans = ExpiredBans(queue, scans, lists, supply)
+    certifier = Certifier(
+        peers,
+        shards,
+        calls,
+        final_reads,
+        _confirmed_time(peers, manual_clock),
+        cutoff=cutoff,
+        own=own,
+        late=late,
+        supply=supply,
+        converter=converter,
+        maker=maker,
+        expired_bans=expired_bans,
+    )
+    league_reads = _open_readers(stack, store)
+    leagues = Leagues(
+        queue, league_reads, shards, supply, board_now_ms, calls.unreachable, late.counts
+    )
+    collector = Collector(
+        queue=queue,
+        readers=_open_readers(stack, store),
+        confirmed_ms=partial(_retention_ms, peers, manual_clock),
+        interval_s=config.keeping.interval_s,
+        shown=partial(_is_projected, projector),
+        missing_bytes=partial(missing_bytes, store.path.parent, free_min_bytes, disk_users),
+        wall_ms=peers.now_ms,
+        cutoff=cutoff,
+        needs_names=converter.needs_names,
+        shared_expiry=certifier.expiry,
+        awaited_seeds=peers.awaited_seeds,
+    )
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
-    exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, finals)
-    services = Services(
+    exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, calls)
+    services: Services = Services(
         config=config,
         secrets=secrets,
         queue=queue,
@@ -158,20 +224,18 @@ def assemble(
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
         peers=peers,
-        leaving=Leaving(peers, Handover(peers, finals).lacking),
+        leaving=Leaving(peers, Handover(peers, calls).lacking),
         cell_scrubber=cell_scrubber,
         auditor=auditor,
         collector=collector,
         certifier=certifier,
-        leagues=Leagues(
-            queue,
-            _open_readers(stack, store),
-            shards,
-            certifier.supply,
-            board_now_ms,
-            finals.unreachable,
-            certifier.late.counts,
-        ),
+        final_changes=changes,
+        own_part=own,
+        late_changes=late,
+        supply=supply,
+        converter=converter,
+        previews=Previews(queue, shards, maker, lists, expired_bans, leagues.has_seated),
+        leagues=leagues,
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
             config, queue, readers, ring_clock.now_ms, peers.joined, len(shards.local)
@@ -180,8 +244,6 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
-    certifier.previews.has_seated = services.leagues.has_seated
-    peers.region_alarms = lambda: list(region_alarms(services).values())
     listeners += [
         gossip.committed,
         services.leaving.committed,
@@ -189,11 +251,14 @@ def assemble(
         services.policy.committed,
         projector.committed,
         cell_scrubber.committed,
+        cutoff.committed,
         collector.committed,
+        own.committed,
+        late.committed,
+        changes.committed,
         certifier.committed,
-        services.leagues.committed,
+        leagues.committed,
     ]
-    free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
     loops: dict[str, Loop] = {
         "writer": queue.watch,
         "readers": readers.watch,
@@ -208,7 +273,9 @@ def assemble(
         "auditor": auditor.run,
         "collector": collector.run,
         "certifier": certifier.run,
-        "leagues": services.leagues.run,
+        "final_scans": scans.watch,
+        "previews": services.previews.loop.run,
+        "leagues": leagues.run,
         "policy": services.policy.run,
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
@@ -289,60 +356,16 @@ def _build_redis_scrubber(
     )
 
 
-def _build_collector(
-    stack: AsyncExitStack,
-    peers: Peers,
-    clock: ManualClock | None,
-    projector: Projector,
-    local_shards: int,
-) -> Collector:
-    """The garbage collector."""
-
-    def shown(lsn: int) -> bool:
-        status = projector.status()
-        follows = status.phase == Phase.FOLLOWING and status.lsn >= lsn
-        return follows or status.phase == Phase.WAITING  # another agent fills this Redis
-
-    confirmed_ms = _confirmed_time(peers, clock)
-
-    def retention_ms() -> int | None:
-        # An agent that wrongly believes it is alone would expire data for the whole ring.
-        isolated = len(peers.state.ring.agents) <= 1 and peers.awaited_seeds()
-        return None if isolated else confirmed_ms()
-
-    folder, free_min_bytes = peers.readers.store.path.parent, peers.config.agent.disk_free_min_bytes
-    collector = Collector(
-        queue=peers.queue,
-        readers=_open_readers(stack, peers.readers.store),
-        confirmed_ms=retention_ms,
-        interval_s=peers.config.keeping.interval_s,
-        shown=shown,
-        missing_bytes=partial(missing_bytes, folder, free_min_bytes, local_shards),
-        wall_ms=peers.now_ms,
-        awaited_seeds=peers.awaited_seeds,
-    )
-    peers.dropping = collector.dropping
-    return collector
+def _is_projected(projector: Projector, lsn: int) -> bool:
+    status = projector.status()
+    follows = status.phase == Phase.FOLLOWING and status.lsn >= lsn
+    return follows or status.phase == Phase.WAITING  # another agent fills this Redis
 
 
-def _build_certifier(
-    stack: AsyncExitStack,
-    peers: Peers,
-    client: Client,
-    clock: ManualClock | None,
-    shards: Shards,
-    collector: Collector,
-) -> tuple[Certifier, FinalCalls]:
-    """The certifier of finals, and the calls by which it fetches them from peers."""
-    calls, store = FinalCalls(peers, client), peers.readers.store
-    readers, scans = _open_readers(stack, store), _open_readers(stack, store)
-    confirmed_ms = _confirmed_time(peers, clock)
-    certifier = Certifier(peers, shards, calls, readers, scans, collector.cutoff, confirmed_ms)
-    free_min_bytes = peers.config.agent.disk_free_min_bytes
-    store.lists.missing_bytes = partial(missing_bytes, store.path.parent, free_min_bytes, 1)
-    collector.shared_expiry = certifier.expiry
-    collector.eraser.needs_names = certifier.converter.needs_names
-    return certifier, calls
+def _retention_ms(peers: Peers, clock: ManualClock | None) -> int | None:
+    """None while an agent may wrongly believe it is alone: it would expire the ring's data."""
+    isolated = len(peers.state.ring.agents) <= 1 and peers.awaited_seeds()
+    return None if isolated else _confirmed_time(peers, clock)()
 
 
 def _build_exchange_server(

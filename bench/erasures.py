@@ -24,6 +24,7 @@ from agent.replica.moderation import Erase
 from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
+from agent.retention.cutoff import Cutoff
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
@@ -58,7 +59,15 @@ class _Agent:
         """Erase names; returns the seconds until all are complete, and until all are purged."""
         queue = self.queue
         self._collector = collector = Collector(
-            queue, self._readers, _now_ms, 0.05, missing_bytes=lambda _: 0, wall_ms=_now_ms
+            queue,
+            self._readers,
+            _now_ms,
+            0.05,
+            missing_bytes=lambda _: 0,
+            wall_ms=_now_ms,
+            cutoff=Cutoff(lambda: queue.state, _now_ms),
+            needs_names=lambda _: False,
+            shared_expiry=lambda: None,
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(collector.run())

@@ -8,6 +8,7 @@ from __future__ import annotations
 import platform
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from importlib.metadata import version
 from itertools import accumulate
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
@@ -219,7 +220,8 @@ METRICS: tuple[Metric[Sources], ...] = (
     gauge("finals_exporting", "Exports in progress.", lambda of: of.exports.held),
     *counters(
         "finals",
-        lambda of: of.services.certifier.counts,
+        lambda of: replace(of.services.certifier.counts,
+                           scans=of.services.own_part.scans + of.services.late_changes.scans),
         scans="Scans of all standings of a window.",
         frozen="Copies of standings frozen.",
         thawed="Frozen copies discarded because the window changed.",

@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 import structlog
 
 from agent.boards.finals import Final
 from agent.boards.windows.retention_marks import window_fields
+from agent.crdt.cell import Key, Value
 from agent.finals.expiry import has_returned
-from agent.finals.late import LateChanges
-from agent.finals.other_shards import OtherShards
+from agent.finals.shard_calls import LateCount, Report
 from agent.finals.steps import gets_final
-from agent.replica.final_marks import AddMarks, omission_cell, return_cell
+from agent.replica.final_marks import omission_cell, return_cell
 from agent.replica.state import State
 from agent.retention.due import awaits_return
-from agent.store.commit_queue import CommitQueue
 from agent.store.final_list import Held
 from agent.store.finals import final_in
-from agent.store.readers import Readers
+from agent.store.reads import Snapshot
 
 logger = structlog.get_logger()
 
@@ -26,10 +25,7 @@ logger = structlog.get_logger()
 class CertifiedWindows:
     """What the certifier has last seen of the windows with certificates."""
 
-    def __init__(
-        self, queue: CommitQueue, readers: Readers, late: LateChanges, others: OtherShards
-    ) -> None:
-        self._queue, self._readers, self._late, self._others = queue, readers, late, others
+    def __init__(self) -> None:
         self._current: dict[bytes, Held] = {}
         self._excluding: dict[bytes, int] = {}  # the versions that await a return
         self.conflicts: set[bytes] = set()
@@ -49,44 +45,33 @@ class CertifiedWindows:
             self.conflicts.add(space)
             logger.error("finals_conflict", **window_fields(space))
 
-    def current_lists(self) -> list[Held]:
+    def current_lists(self, state: State) -> list[Held]:
         """The current lists of the windows that have not expired."""
-        state = self._queue.state
         self._current = {s: held for s, held in self._current.items() if gets_final(s, state)}
         return [*self._current.values()]
 
-    def late_windows(self) -> int:
-        """How many windows differ from their lists in any shard."""
-        return len({*self._late.counts(), *dict(self._others.late())})
+    def return_marks(self, reports: Sequence[Report], now_ms: int) -> list[tuple[Key, Value]]:
+        """The marks of the versions whose excluded agents have returned in every shard."""
+        return [
+            return_cell(space, version, now_ms)
+            for space, version in self._excluding.items()
+            if has_returned(space, reports)
+        ]
 
-    def late_members(self, held: Held) -> int:
-        """How many members of all shards differ from a list, as of their last comparisons."""
-        counts = (report.late.get(held.space) for report in self._others.reports)
-        elsewhere = sum(each.members for each in counts if each and each.hash == held.hash)
-        return self._late.of(held).members + elsewhere
 
-    async def add_marks(self, now_ms: int | None) -> None:
-        """Record the omitted agents that turn out to have entries, and excluded ones' returns."""
-        shard, cells = self._queue.state.shard, []
-        counts = (*self._late.counts().items(), *self._others.late())
-        if late := [(space, count) for space, count in counts if count.writers]:
-            finals = await self._readers.read(
-                lambda snapshot: [final_in(snapshot, space) for space, _ in late]
-            )
-            for (space, count), final in zip(late, finals, strict=True):
-                certificate = final.in_force
-                if certificate is not None and certificate.hash == count.hash:
-                    cells += [
-                        omission_cell(shard, space, certificate.version, name)
-                        for name in count.writers
-                        if (certificate.version, name) not in final.omissions
-                        and final.omits(certificate, name)
-                    ]
-        if now_ms is not None:
-            cells += [
-                return_cell(space, version, now_ms)
-                for space, version in self._excluding.items()
-                if has_returned(space, self._others.reports)
+def omission_marks(
+    snapshot: Snapshot, late: Sequence[tuple[bytes, LateCount]]
+) -> list[tuple[Key, Value]]:
+    """The marks of the agents that a certificate omits and that turn out to have entries."""
+    marks = []
+    for space, count in late:
+        final = final_in(snapshot, space)
+        certificate = final.in_force
+        if certificate is not None and certificate.hash == count.hash:
+            marks += [
+                omission_cell(snapshot.state.shard, space, certificate.version, name)
+                for name in count.writers
+                if (certificate.version, name) not in final.omissions
+                and final.omits(certificate, name)
             ]
-        if cells:
-            await self._queue.submit(AddMarks(tuple(cells)))
+    return marks

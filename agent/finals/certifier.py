@@ -30,20 +30,17 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals import obstacles
-from agent.finals.certified import CertifiedWindows
-from agent.finals.changes import FinalChanges
+from agent.finals.certified import CertifiedWindows, omission_marks
+from agent.finals.changes import final_marks_in
 from agent.finals.conversion.converter import Converter
 from agent.finals.deadline import with_deadline
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.expiry import collected_of, shared_expiry
 from agent.finals.late import LateChanges
 from agent.finals.making import ListMaker
-from agent.finals.other_shards import OtherShards
 from agent.finals.own_part import OwnPart
-from agent.finals.parts import Part
 from agent.finals.peer_calls import FinalCalls
-from agent.finals.previews import Previews
-from agent.finals.shard_calls import SHARD_CHUNK, PartQuery, Report, Survey
+from agent.finals.shard_calls import SHARD_SURVEY, LateCount, PartQuery, Report, Survey, other_parts
 from agent.finals.steps import (
     Action,
     CopyStandings,
@@ -66,7 +63,7 @@ from agent.finals.steps import (
 from agent.finals.supply import Need, Supply
 from agent.gossip.peers import Peers
 from agent.region.shard_client import Shards
-from agent.replica.final_marks import MakeHashKey
+from agent.replica.final_marks import AddMarks, MakeHashKey
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import SharedExpiry
@@ -89,10 +86,7 @@ COPY_REST_MAX_S = 60.0  # after a failed copy; otherwise as long as it took
 
 @dataclass(slots=True)
 class CertifyingCounts:
-    """Counts of what was done since the start.
-
-    scans: of whole windows. frozen, thawed, certified, fetched: finals.
-    """
+    """Counts of finals since the start. `scans`, of whole windows, is filled in by the metrics."""
 
     scans: int = 0
     frozen: int = 0
@@ -124,39 +118,40 @@ class FinalsStatus:
 
 
 class Certifier:
-    """Certifies finals until it is cancelled, and runs the components that this needs.
+    """Certifies finals until it is cancelled.
 
     Args:
-        readers, scans: of its own, for brief reads and for whole windows.
+        readers: for brief reads.
         confirmed_ms: the boards' time; None while it is not confirmed.
+
+    Attributes:
+        granted: in another shard, what shard 0 has let expire.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         peers: Peers,
         shards: Shards,
         calls: FinalCalls,
         readers: Readers,
-        scans: Readers,
-        cutoff: Cutoff,
         confirmed_ms: Callable[[], int | None],
+        *,
+        cutoff: Cutoff,
+        own: OwnPart,
+        late: LateChanges,
+        supply: Supply,
+        converter: Converter,
+        maker: ListMaker,
+        expired_bans: ExpiredBans,
     ) -> None:
         self._peers, self._shards, self._calls, self._readers = peers, shards, calls, readers
-        self._scans, self._cutoff, self._confirmed_ms = scans, cutoff, confirmed_ms
+        self._cutoff, self._confirmed_ms = cutoff, confirmed_ms
+        self._own, self._late, self._supply, self._converter = own, late, supply, converter
+        self._maker, self._expired_bans, self._lists = maker, expired_bans, readers.store.lists
         self._queue = queue = peers.queue
         self._interval_s = interval_s = peers.config.keeping.interval_s
-        self.lists = readers.store.lists
-        self.changes = FinalChanges()
-        self.own = OwnPart(queue, readers, scans, cutoff, calls.unreachable, peers.awaited_seeds)
-        self.others = OtherShards(shards)
-        self.late = LateChanges(queue, scans, shards, self.chunk_of)
-        self.certified = CertifiedWindows(queue, readers, self.late, self.others)
-        self.supply = Supply(queue, self.lists, calls, interval_s)
-        self.supply.on_stored = self._stored
-        self.converter = Converter(queue, readers, shards, calls, self.changes, self.supply)
-        self._maker = ListMaker(queue, self.lists, shards, self.own, self.supply)
-        self.expired_bans = ExpiredBans(queue, scans, self.lists, self.supply)
-        self.previews = Previews(queue, shards, self._maker, self.lists, self.expired_bans)
+        self._certified = CertifiedWindows()
+        self._reports: list[Report] = []  # of one survey; empty until all shards have responded
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=interval_s)
         self._survey_loop = BackgroundLoop("surveying_shards", self._survey, retry_s=interval_s)
         self._seen = _watched(queue.state)
@@ -167,21 +162,18 @@ class Certifier:
         self._attend: set[bytes] = set()
         self._pending: dict[bytes, PendingWindow] = {}
         self._done: set[bytes] = set()  # certified here, as of each window's last step
-        self._counts = CertifyingCounts()
-        self._granted: dict[bytes, str] = {}  # what shard 0 has let expire
+        self.counts = CertifyingCounts()
+        self.granted: dict[bytes, str] = {}
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit: updates sums, and wakes the loop where marks have changed."""
         follow(self._pending, commit)
-        self.own.committed(commit)
-        self.late.committed(commit)
-        marks = self.changes.committed(commit)
         if self._shards.own:
             return
         for outcome in commit.outcomes:
             for space in outcome.late:
                 self._look_again(space)
-        for mark in marks:
+        for mark in final_marks_in(commit):
             self._look_again(mark.member)
         watched = _watched(commit.state)
         if commit.mended or any(map(is_not, watched, self._seen)):
@@ -192,15 +184,10 @@ class Certifier:
         self._attend.add(space)
         self._loop.wake()
 
-    def _stored(self, held: Held) -> None:
-        self._counts.fetched += 1
+    def fetched(self, held: Held) -> None:
+        """Continue with a window whose list has been obtained."""
+        self.counts.fetched += 1
         self._look_again(held.space)
-
-    @property
-    def counts(self) -> CertifyingCounts:
-        """What was done since the start."""
-        self._counts.scans = self.own.scans + self.late.scans
-        return self._counts
 
     def _uncertified(self) -> list[PendingWindow]:
         """A certified window is also in `_pending` while it is being checked again."""
@@ -219,13 +206,13 @@ class Certifier:
             Counter(name for window in windows for name in window.waits),
             sum(window.fetching for window in windows),
             sum(window.disagrees(now) for window in windows),
-            self.certified.late_windows(),
-            len(self.certified.conflicts),
+            len(dict(self._late_counts())),
+            len(self._certified.conflicts),
             self._trouble(),
         )
 
     def _trouble(self) -> str:
-        loops = self._loop, self.supply.loop, self.own.loop, self.converter.loop
+        loops = self._loop, self._supply.loop, self._own.loop, self._converter.loop
         if error := next((loop.error for loop in loops if loop.error), ""):
             return error
         unread = set[str]() if self._queue.state.caught_up else {*self._peers.unread()}
@@ -237,35 +224,33 @@ class Certifier:
         window = self._pending.get(space)
         return [*waits(space, final, self._queue.state, window.others if window else ()).agents]
 
-    async def parts_of(self, space: bytes) -> Sequence[Part]:
-        """A window in the other shards, as of now. Raises `busy` if one does not respond."""
-        (parts,) = await self.others.parts([PartQuery(space)])
-        return parts
+    def windows_elsewhere(self) -> set[bytes]:
+        """The windows that have cells in another shard."""
+        return {space for report in self._reports for space in report.windows}
+
+    def late_members(self, held: Held) -> int:
+        """How many members of all shards differ from a list, as of their last comparisons."""
+        counts = (count for space, count in self._late_counts() if space == held.space)
+        return sum(count.members for count in counts if count.hash == held.hash)
+
+    def _late_counts(self) -> list[tuple[bytes, LateCount]]:
+        """The windows that differ from their lists, once for each shard in which they do."""
+        shards = self._late.counts(), *(report.late for report in self._reports)
+        return [item for counts in shards for item in counts.items()]
+
+    def current_lists(self) -> list[Held]:
+        """The current lists of the windows that have not expired."""
+        return self._certified.current_lists(self._queue.state)
 
     def expiry(self) -> SharedExpiry | None:
         """Which windows may expire as far as the other shards are concerned; None without any."""
         if self._shards.own:
-            return SharedExpiry(self._granted)
+            return SharedExpiry(self.granted)
         if self._shards.count == 1:
             return None
-        if not self.converter.is_finished:
+        if not self._converter.is_finished:
             return SharedExpiry({})
-        return shared_expiry(self._queue.state, self.others.reports, self._pending)
-
-    async def report(self, survey: Survey) -> Report:
-        """Respond to shard 0's survey."""
-        self._granted = survey.collected
-        self.late.expect(survey.lists)
-        return await self.own.report(survey, self.late.counts())
-
-    async def chunk_of(self, held: Held, number: int) -> bytes:
-        """A chunk of a list, from shard 0. Raises `busy` while it is missing or corrupt."""
-        if self._shards.own:
-            return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
-        if (chunk := await asyncio.to_thread(self.lists.chunk, held, number)) is None:
-            self.supply.request(held, Need.CURRENT)
-            raise Unavailable("busy", "the final standings are being fetched")
-        return chunk
+        return shared_expiry(self._queue.state, self._reports, self._pending)
 
     async def run(self) -> None:
         """Certify until cancelled.
@@ -273,38 +258,45 @@ class Certifier:
         Raises:
             StoreError: the file itself can't be read any more.
         """
-        loops = [self.own.loop, self.late.loop, self.converter.loop]
+        loops = [self._own.loop, self._late.loop, self._converter.loop]
         if not self._shards.own:
-            self.lists.remove_unfinished()
-            loops += [self._loop, self._survey_loop, self.supply.loop, self.previews.loop]
+            self._lists.remove_unfinished()
+            loops += [self._loop, self._survey_loop, self._supply.loop]
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._readers.watch())
-                tasks.create_task(self._scans.watch())
                 for loop in loops:
                     tasks.create_task(loop.run())
         finally:
-            self.own.close()
+            self._own.close()
 
     async def _survey(self) -> float:
         """This has its own loop, so that a long copy delays neither expiry nor late changes."""
         began_s = time.monotonic()
-        self.late.expect(self.certified.current_lists())
+        self._late.expect(self.current_lists())
         if self._shards.count > 1:
             with suppress(Unavailable):  # its last report remains true, and status shows the shard
                 await self.survey_shards()
-        await self.certified.add_marks(self._confirmed_ms())
+        await self._add_marks(self._confirmed_ms())
         return max(self._interval_s, rest_after(time.monotonic() - began_s))
 
     async def survey_shards(self) -> None:
-        """Update `others.reports`. Raises `busy` if a shard does not respond."""
-        known, state = self.others.windows(), self._queue.state
-        await self.others.survey(
-            Survey(collected_of(state), [*self._pending], self.certified.current_lists())
-        )
-        if self.others.windows() != known:
+        """Update the other shards' reports. Raises `busy` if one does not respond."""
+        known, state = self.windows_elsewhere(), self._queue.state
+        survey = Survey(collected_of(state), [*self._pending], self.current_lists())
+        self._reports = await SHARD_SURVEY.ask_others(self._shards, survey)
+        if self.windows_elsewhere() != known:
             self._finds.is_requested = True
             self._loop.wake()
+
+    async def _add_marks(self, now_ms: int | None) -> None:
+        """Record the omitted agents that turn out to have entries, and excluded ones' returns."""
+        late = [(space, count) for space, count in self._late_counts() if count.writers]
+        marks = await self._readers.read(partial(omission_marks, late=late)) if late else []
+        if now_ms is not None:
+            marks += self._certified.return_marks(self._reports, now_ms)
+        if marks:
+            await self._queue.submit(AddMarks(tuple(marks)))
 
     async def _finals(self, spaces: Sequence[bytes]) -> list[Final]:
         return await self._readers.read(partial(_finals_in, spaces)) if spaces else []
@@ -330,7 +322,7 @@ class Certifier:
         if state.ring.was_removed(state.agent):
             with self._finds.scanning():
                 return
-        await self.converter.keep_frozen_copies()
+        await self._converter.keep_frozen_copies(self._supply)
         if not self._finds.due_in_s():
             await self._find(state)
         attend, self._attend = sorted(self._attend), set()
@@ -341,13 +333,13 @@ class Certifier:
                 self._attend.update(attend[start:])
                 raise
         if attend:
-            self.late.expect(self.certified.current_lists())
+            self._late.expect(self.current_lists())
 
     async def _find(self, state: State) -> None:
         """Find the windows to look at: all that are closed, and all with a certificate."""
         with self._finds.scanning():
             closed = await self._closed_read.run(
-                _closed_in, state.updated(times={}), self.others.windows()
+                _closed_in, state.updated(times={}), self.windows_elsewhere()
             )
         self._done &= closed
         if not self._certificates_read:
@@ -394,7 +386,9 @@ class Certifier:
                 window.others = None
         windows = [self._pending[query.space] for query in queries]
         try:
-            for window, parts in zip(windows, await self.others.parts(queries), strict=True):
+            for window, parts in zip(
+                windows, await other_parts(self._shards, queries), strict=True
+            ):
                 if window.others is None:
                     window.error = ""
                 window.others = parts
@@ -409,14 +403,14 @@ class Certifier:
 
     async def _step(self, space: bytes, final: Final, state: State) -> bool:
         """Take the next step of one window; returns whether another may follow at once."""
-        window, held = self._pending.setdefault(space, PendingWindow()), self.lists.of(space)
-        self.certified.note(space, final, held, state)
+        window, held = self._pending.setdefault(space, PendingWindow()), self._lists.of(space)
+        self._certified.note(space, final, held, state)
         for certificate in final.lists:
             if certificate.hash not in held:
-                self.supply.request(_held(space, certificate), Need.EARLIER)
+                self._supply.request(_held(space, certificate), Need.EARLIER)
         final = self._with_deadline(final, space, window)
         seeds = self._peers.awaited_seeds() if final.override is None else ()
-        is_paused = self.converter.pauses(space)
+        is_paused = self._converter.pauses(space)
         state = self._cutoff.state_for(space, final.version, state)
         action = next_action(
             space,
@@ -426,7 +420,7 @@ class Certifier:
             state,
             promises=self._confirmed_ms() is not None and not seeds and not is_paused,
             unreachable=self._calls.unreachable(),
-            lost=[each.hash for each in final.lists if self.supply.has_failed(_held(space, each))],
+            lost=[each.hash for each in final.lists if self._supply.has_failed(_held(space, each))],
         )
         if not isinstance(action, Finish):
             self._done.discard(space)
@@ -441,8 +435,8 @@ class Certifier:
                 return False
             case FetchRows(certificate):
                 wanted, is_vote = _held(space, certificate), final.in_force is None
-                self.supply.request(wanted, Need.URGENT if is_vote else Need.CURRENT)
-                window.obstacle = obstacles.LIST_MISSING if self.supply.is_overdue(wanted) else ""
+                self._supply.request(wanted, Need.URGENT if is_vote else Need.CURRENT)
+                window.obstacle = obstacles.LIST_MISSING if self._supply.is_overdue(wanted) else ""
                 return False
             case Wait():
                 _note_wait(window, final, state, space)
@@ -459,9 +453,9 @@ class Certifier:
 
     async def _keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete the lists of a window that were not certified."""
-        self.supply.keep_only(space, hashes)
-        if self.lists.of(space).keys() - {*hashes}:
-            await asyncio.to_thread(self.lists.keep_only, space, hashes)
+        self._supply.keep_only(space, hashes)
+        if self._lists.of(space).keys() - {*hashes}:
+            await asyncio.to_thread(self._lists.keep_only, space, hashes)
 
     async def _take(
         self, action: Action, space: bytes, window: PendingWindow, state: State
@@ -476,7 +470,7 @@ class Certifier:
                 case MakeKey():
                     await self._queue.submit(MakeHashKey(secrets.token_bytes(KEY_BYTES)))
                 case SumStandings():
-                    await self.own.sum(space, window, state)
+                    await self._own.sum(space, window, state)
                 case KeepOut() | CopyStandings():
                     return await self._attempt(action, window)
         return True
@@ -486,7 +480,7 @@ class Certifier:
         began_s = time.monotonic()
         try:
             if isinstance(action, KeepOut):
-                await self.expired_bans.keep_out(action.window, action.final)
+                await self._expired_bans.keep_out(action.window, action.final)
                 window.bans_checked, is_done = action.basis, True
             else:
                 is_done = await self._copy(action, window)
@@ -513,11 +507,11 @@ class Certifier:
         stored = bool((await self._queue.submit(action.mark)).changed)
         window.said(action.step, stored=stored)
         if action.certificate is None:
-            self._counts.frozen += stored and action.step == Step.FREEZE
-            self._counts.thawed += action.step == Step.THAW
+            self.counts.frozen += stored and action.step == Step.FREEZE
+            self.counts.thawed += action.step == Step.THAW
             return stored
         if stored:
-            self._counts.certified += 1
+            self.counts.certified += 1
             version, hash_ = action.certificate.version, action.certificate.hash.hex()
             fields = window_fields(action.mark.space)
             logger.info("final_certified", **fields, version=version, hash=hash_)

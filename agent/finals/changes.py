@@ -16,6 +16,17 @@ Revision: TypeAlias = tuple[int, int]
 """A random epoch and a counter. Revisions of different epochs cannot be compared."""
 
 
+def final_marks_in(commit: Commit) -> list[Row]:
+    """The certification marks that a commit has changed."""
+    return [
+        row
+        for outcome in commit.outcomes
+        if MARKS_SPACE in outcome.spaces
+        for row in outcome.rows
+        if row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS
+    ]
+
+
 class FinalChanges:
     """The last change of each window's certification marks in this process.
 
@@ -31,20 +42,12 @@ class FinalChanges:
         self.revision: Revision = secrets.randbits(63), 0
         self._changed: dict[bytes, int] = {}
 
-    def committed(self, commit: Commit) -> list[Row]:
-        """Record the certification marks that a commit has changed, and return them."""
+    def committed(self, commit: Commit) -> None:
+        """Record the certification marks that a commit has changed."""
         if commit.mended:
             self._reset()
-        marks = [
-            row
-            for outcome in commit.outcomes
-            if MARKS_SPACE in outcome.spaces
-            for row in outcome.rows
-            if row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS
-        ]
-        for mark in marks:
+        for mark in final_marks_in(commit):
             self._add(mark.member)
-        return marks
 
     def _add(self, space: bytes) -> None:
         if len(self._changed) >= TRACKED_MAX:

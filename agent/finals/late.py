@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Iterable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from agent.background_loop import BackgroundLoop
 from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
-from agent.finals.shard_calls import LateCount
+from agent.finals.shard_calls import SHARD_CHUNK, LateCount
 from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
+from agent.finals.supply import Supply
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State
@@ -36,20 +37,10 @@ class _Compared(NamedTuple):
 
 
 class LateChanges:
-    """Keeps, for each current list, the members of this shard that differ from it.
+    """Keeps, for each current list, the members of this shard that differ from it."""
 
-    Args:
-        chunk_of: returns a chunk of a list from shard 0, or raises `busy`.
-    """
-
-    def __init__(
-        self,
-        queue: CommitQueue,
-        scans: Readers,
-        shards: Shards,
-        chunk_of: Callable[[Held, int], Coroutine[Any, Any, bytes]],
-    ) -> None:
-        self._queue, self._scans, self._shards, self._chunk_of = queue, scans, shards, chunk_of
+    def __init__(self, queue: CommitQueue, scans: Readers, shards: Shards, supply: Supply) -> None:
+        self._queue, self._scans, self._shards, self._supply = queue, scans, shards, supply
         self._lists: set[Held] = set()
         self._compared: dict[bytes, _Compared] = {}
         self._seen = _watched(queue.state)
@@ -126,6 +117,11 @@ class LateChanges:
             self._compared[held.space] = _Compared(held, moderation, late)
             if not late.members:
                 await self._queue.submit(MarkUnchanged(*held, late.lsn, state.bans))
+
+    async def _chunk_of(self, held: Held, number: int) -> bytes:
+        if self._shards.own:
+            return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
+        return await self._supply.stored_chunk(held, number)
 
     def _differences(
         self, held: Held, placed: BoardWindow, state: State, job: Job, snapshot: SqliteSnapshot

@@ -80,11 +80,9 @@ class Preview:
 class Previews:
     """Runs one comparison at a time, in shard 0. It stores nothing.
 
-    Attributes:
+    Args:
         has_seated: shard 0's own response to SHARD_SEATED.
     """
-
-    has_seated: Callable[[bytes], Awaitable[bool]]
 
     def __init__(
         self,
@@ -93,9 +91,10 @@ class Previews:
         maker: ListMaker,
         lists: ListFolder,
         expired_bans: ExpiredBans,
+        has_seated: Callable[[bytes], Awaitable[bool]],
     ) -> None:
         self._queue, self._shards, self._maker, self._lists = queue, shards, maker, lists
-        self._expired_bans = expired_bans
+        self._expired_bans, self._has_seated = expired_bans, has_seated
         self._previews: dict[str, Preview] = {}
         self.loop = BackgroundLoop("previewing_revisions", self._turn, retry_s=1.0)
 
@@ -154,6 +153,6 @@ class Previews:
         deadline_s = time.monotonic() + SEATING_S
         for shard in range(self._shards.count):
             ask = partial(SHARD_SEATED.ask, self._shards, shard, waits=True)
-            while not await (ask if shard else self.has_seated)(space):
+            while not await (ask if shard else self._has_seated)(space):
                 if time.monotonic() > deadline_s:
                     raise Unavailable("busy", "late members are still being seated")

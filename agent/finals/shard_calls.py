@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from agent.boards.final_rows import Ranked
 from agent.finals.parts import Part
 from agent.finals.standings import Late
-from agent.region.shard_client import ShardCall
+from agent.region.shard_client import ShardCall, Shards
 from agent.store.final_list import Held
 
 PAGE_ROWS = 1_000
@@ -96,3 +98,12 @@ SHARD_CHUNK: ShardCall[tuple[Held, int], bytes]
 SHARD_CHUNK = ShardCall("final_chunk", tuple[Held, int], bytes)
 SHARD_LATE: ShardCall[Held, tuple[int, list[Late]]]
 SHARD_LATE = ShardCall("final_late", Held, tuple[int, list[Late]])
+
+
+async def other_parts(shards: Shards, queries: list[PartQuery]) -> list[Sequence[Part]]:
+    """For each query, the part of every other shard. Raises `busy` if one does not respond."""
+    others = shards.others if queries else []
+    by_shard = await asyncio.gather(
+        *(SHARD_PARTS.ask(shards, shard, queries, waits=True) for shard in others)
+    )
+    return [[parts[at] for parts in by_shard] for at in range(len(queries))]

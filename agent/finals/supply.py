@@ -56,19 +56,24 @@ class _Wanted:
 class Supply:
     """Obtains one list at a time, in the background.
 
-    Attributes:
+    Args:
         converted: returns a list from per-shard standings; None if it is not one of those.
         on_stored: called with each list that has been stored.
     """
 
     def __init__(
-        self, queue: CommitQueue, lists: ListFolder, calls: FinalCalls, retry_s: float
+        self,
+        queue: CommitQueue,
+        lists: ListFolder,
+        calls: FinalCalls,
+        retry_s: float,
+        converted: Callable[[Held, Job], Content | None],
+        on_stored: Callable[[Held], None],
     ) -> None:
         self._queue, self._lists, self._calls, self._retry_s = queue, lists, calls, retry_s
+        self._converted, self._on_stored = converted, on_stored
         self._wanted: dict[Held, _Wanted] = {}
         self._are_covered = False
-        self.converted: Callable[[Held, Job], Content | None] = lambda _held, _job: None
-        self.on_stored: Callable[[Held], None] = lambda _held: None
         self.loop = BackgroundLoop("fetching_finals", self._turn, retry_s=retry_s)
 
     def request(self, held: Held, need: Need) -> None:
@@ -82,6 +87,13 @@ class Supply:
         """Request a list that a revision needs, and return the error to raise meanwhile."""
         self.request(held, Need.URGENT)
         return Unavailable("busy", "the final standings are being fetched")
+
+    async def stored_chunk(self, held: Held, number: int) -> bytes:
+        """A chunk of a list in this shard. Raises `busy` while it is missing or corrupt."""
+        if (chunk := await asyncio.to_thread(self._lists.chunk, held, number)) is None:
+            self.request(held, Need.CURRENT)
+            raise Unavailable("busy", "the final standings are being fetched")
+        return chunk
 
     async def wait_for(self, held: Held, timeout_s: float) -> None:
         """Request a list, and wait for the end of the first attempt."""
@@ -138,10 +150,10 @@ class Supply:
         Raises:
             StoreError: it cannot be written.
         """
-        for source in (self.converted, self._fetched):
+        for source in (self._converted, self._fetched):
             try:
                 if await run_job(partial(self._store, held, source)):
-                    self.on_stored(held)
+                    self._on_stored(held)
                     return True
             except (ChunkMissing, Unavailable):
                 continue

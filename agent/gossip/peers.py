@@ -61,6 +61,8 @@ class Peers:
         readers: where snapshots are read.
         clock: the ring's clock, as this agent knows it.
         local_shards: all shards of this machine.
+        region_alarms: returns this region's alarms. Exchanges send them to the peers' status.
+        dropping: whether cells are being deleted here, which makes the fingerprint meaningless.
     """
 
     def __init__(
@@ -70,7 +72,9 @@ class Peers:
         queue: CommitQueue,
         readers: Readers,
         clock: RingClock,
-        local_shards: Sequence[int] = (),
+        local_shards: Sequence[int],
+        region_alarms: Callable[[], Sequence[str]],
+        dropping: Callable[[], bool],
     ) -> None:
         self.config = config
         self._local_shards = tuple(local_shards) if config.ring.shards > 1 else ()
@@ -82,8 +86,7 @@ class Peers:
         self.links: dict[str, PeerConnection] = {}
         self.refused = Counter[str]()
         self.alarms: dict[AlarmName, str] = {}  # what is wrong now, as sentences
-        # This region's alarms. Each exchange tells them to the peer, whose status shows them too.
-        self.region_alarms: Callable[[], Sequence[str]] = lambda: ()
+        self.region_alarms, self.dropping = region_alarms, dropping
         self.incidents = Incidents()
         self._restarts = Restarts(self.incidents)
         token = read_token(config.agent.data_dir)
@@ -95,8 +98,6 @@ class Peers:
         self.joined.set()
         # By peer: the process that last reported its time zones, and those that differ here.
         self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
-        # Whether cells are being dropped here: then the fingerprint of all says nothing.
-        self.dropping: Callable[[], bool] = lambda: False
         self._views: LRUCache[int, PeerView] = LRUCache(VIEWS_MAX)
         self._number = FIRST_NUMBER
         self._heard = asyncio.Event()

@@ -100,12 +100,11 @@ class Collector:
             confirmed only then.
         missing_bytes: how much more disk space temporary files of a given size need.
         wall_ms: the clock by which agents report how far they have replicated.
-
-    Attributes:
+        cutoff, needs_names: see `Eraser`.
         shared_expiry: returns what the other shards let expire; None without shards.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         queue: CommitQueue,
         readers: Readers,
@@ -115,23 +114,24 @@ class Collector:
         *,
         missing_bytes: Callable[[int], int],
         wall_ms: Callable[[], int],
+        cutoff: Cutoff,
+        needs_names: Callable[[bytes], bool],
+        shared_expiry: Callable[[], SharedExpiry | None],
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._queue = queue
         self._readers = readers
         self._confirmed_ms = confirmed_ms
         self._heard = HeardTime(wall_ms)
-        self.shared_expiry: Callable[[], SharedExpiry | None] = lambda: None
-        self._awaited_seeds = awaited_seeds
+        self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._looks = ScanTimer(interval_s)
         self._look, self._look_read = Look(), RepeatedRead[Look](readers)
         self._collecting: list[bytes] = []
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
-        self.cutoff = Cutoff(lambda: queue.state, confirmed_ms)
         self.eraser = Eraser(
-            queue, readers, shown, self._drop, self._damaged, self.cutoff, missing_bytes
+            queue, readers, shown, self._drop, self._damaged, cutoff, missing_bytes, needs_names
         )
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
@@ -139,7 +139,6 @@ class Collector:
     def committed(self, commit: Commit) -> None:
         """Wake the loop if a commit changed something for it. Called after each commit."""
         self._damaged.update(commit.damaged)
-        self.cutoff.committed(commit)
         watched = _watched(commit.state)
         if any(map(is_not, watched, self._seen)):
             self._seen, self._looks.is_requested = watched, True
@@ -200,7 +199,7 @@ class Collector:
         """
         confirmed_ms, damaged = self._confirmed_ms(), frozenset(self._damaged)
         now_ms, promises = confirmed_ms or 0, state.caught_up and confirmed_ms is not None
-        awaits_seeds, shared = bool(self._awaited_seeds()), self.shared_expiry()
+        awaits_seeds, shared = bool(self._awaited_seeds()), self._shared_expiry()
         heard_ms = 0 if self._queue.is_revising else self._heard.at(state, now_ms)
         with self._looks.scanning():
             self._look = due = await self._look_read.run(

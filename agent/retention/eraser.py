@@ -57,9 +57,9 @@ class Eraser:
         drop: deletes cells, except those in `damaged`.
         cutoff: postpones the purge of new erasures while final standings need that.
         missing_bytes: see `Vacuum`.
+        needs_names: whether a window's old rows must keep their names until they are converted.
 
     Attributes:
-        needs_names: whether a window's old rows must keep their names until they are converted.
         waits: why erasures cannot finish here. Every stage records what blocks it.
     """
 
@@ -72,6 +72,7 @@ class Eraser:
         damaged: Set[Key],
         cutoff: Cutoff,
         missing_bytes: Callable[[int], int],
+        needs_names: Callable[[bytes], bool],
     ) -> None:
         self._queue, self._readers, self._lists = queue, readers, readers.store.lists
         self._shown, self._drop, self._damaged = shown, drop, damaged
@@ -84,12 +85,11 @@ class Eraser:
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
         self._without_cells = 0  # erasures as of the last pass that reached the lists
         self._pass: tuple[Purge, State | None] | None = None  # no state: up to a cutoff
-        self._cutoff = cutoff
+        self._cutoff, self._needs_names = cutoff, needs_names
         self._before_cutoff: Erasures | None = None  # as of the last such pass
         self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
         self._copies: list[Path] = []
         self._held: dict[bytes, set[bytes]] = {}  # by window, the tombstones that wait for it
-        self.needs_names: Callable[[bytes], bool] = lambda _space: False
         self.confirmed = self.forgotten = 0
 
     @property
@@ -166,7 +166,7 @@ class Eraser:
 
     async def _remove_from_old_rows(self, step: PurgeStep, erased: Erasures) -> None:
         assert step.chunk is not None
-        if self.needs_names(space := step.chunk.space):
+        if self._needs_names(space := step.chunk.space):
             if space not in self._held:
                 logger.warning("erasure_waits_for_final", **window_fields(space))
             self._held.setdefault(space, set()).update(step.ids)
@@ -176,7 +176,7 @@ class Eraser:
 
     def _resume_held(self) -> None:
         """Repeat every stage from its checkpoint, once no old rows need their names any more."""
-        if (space := next(filter(self.needs_names, self._held), None)) is not None:
+        if (space := next(filter(self._needs_names, self._held), None)) is not None:
             where = "{window} of board {board}".format_map(window_fields(space))
             cause = f"the final standings of {where} have not been converted yet"
             self.waits.note("conversion", cause, "upgrade and start every agent and shard")

@@ -12,7 +12,13 @@ from prometheus_client import CollectorRegistry
 
 from agent.backups.schedule import BackupSchedule
 from agent.finals.certifier import Certifier
+from agent.finals.changes import FinalChanges
+from agent.finals.conversion.converter import Converter
+from agent.finals.late import LateChanges
 from agent.finals.leagues.loop import Leagues
+from agent.finals.own_part import OwnPart
+from agent.finals.previews import Previews
+from agent.finals.supply import Supply
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.region.counts import SAMPLES_MAX, Sample
@@ -68,6 +74,12 @@ class Services(RankServices, Region):
     auditor: Auditor
     collector: Collector
     certifier: Certifier
+    final_changes: FinalChanges
+    own_part: OwnPart
+    late_changes: LateChanges
+    supply: Supply
+    converter: Converter
+    previews: Previews
     leagues: Leagues
     redis_scrubber: RedisScrubber
     backups: BackupSchedule

@@ -21,7 +21,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
             await asyncio.sleep(0.002)
             return held == available and attempts[held] > fails_at_first
 
-    supply = Peers(None, SimpleNamespace(cover_all=lambda _rest: None), None, retry_s=0.001)
+    supply = Peers(None, SimpleNamespace(cover_all=lambda _rest: None), None, 0.001, None, None)
     for number in range(30):
         supply.request(Held(b"lost", bytes([number]), 1), Need.URGENT)
     supply.request(available, Need.CURRENT)

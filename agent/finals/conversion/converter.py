@@ -90,10 +90,9 @@ class Converter:
         shards: Shards,
         calls: FinalCalls,
         changes: FinalChanges,
-        supply: Supply,
     ) -> None:
         self._queue, self._readers, self._shards = queue, readers, shards
-        self._calls, self._changes, self._supply = calls, changes, supply
+        self._calls, self._changes = calls, changes
         self._is_sharded = shards.count > 1
         self._revisions: Sequence[Revision | None] = [None] * shards.count
         self._is_surveyed, self._is_mixed = not self._is_sharded, False
@@ -103,8 +102,6 @@ class Converter:
         self._lost: set[Held] = set()  # lists that this region's old rows cannot make
         self._are_frozen_kept = self._is_sharded
         self.loop = BackgroundLoop("converting_finals", self._turn, retry_s=BUSY_S)
-        if self._is_sharded:
-            supply.converted = self._list_of
 
     @property
     def is_finished(self) -> bool:
@@ -127,12 +124,12 @@ class Converter:
         """Whether removing a name from a window's old rows could still change its ranks."""
         return self._is_sharded and (self._uses is None or self._uses.get(space) == Use.ORDER)
 
-    async def keep_frozen_copies(self) -> None:
+    async def keep_frozen_copies(self, supply: Supply) -> None:
         """Convert the copies without a certificate, before the certifier would find them lost."""
         if not self._are_frozen_kept:
             for held in await self._readers.read(_uncertified_copies):
                 if held.hash not in self._readers.store.lists.of(held.space):
-                    await self._supply.obtain(held)
+                    await supply.obtain(held)
             self._are_frozen_kept = True
 
     async def _turn(self) -> float | None:
@@ -194,7 +191,10 @@ class Converter:
         ]
         return [[*map(OldShard, windows)] for windows in zip(*by_shard, strict=True)]
 
-    def _list_of(self, held: Held, job: Job) -> Content | None:
+    def list_of(self, held: Held, job: Job) -> Content | None:
+        """A list merged from the shards' old rows; None if it is not one of those."""
+        if not self._is_sharded:
+            return None
         (shards,) = job.wait(partial(self._old_shards, [held.space]))
         placed = self._queue.state.catalog.placed(held.space)
 

@@ -102,7 +102,7 @@ async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
 
 async def _update(services: Services, progress: _Progress) -> None:
     async with progress.lock:
-        changes = services.certifier.changes
+        changes = services.final_changes
         revision, changed = changes.revision, changes.since(progress.revision)
         if changed != [] and (entries := await services.readers.read(partial(_unlisted, changed))):
             store = partial(append, entries=entries)

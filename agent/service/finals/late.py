@@ -85,7 +85,7 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
     count, banned = await read_list(
         services, requested, certificate, partial(_banned, certificate, state.bans, requested.scope)
     )
-    own = services.certifier.late.of(held)
+    own = services.late_changes.of(held)
     shards = [(own.members, [*own.shown]), *await SHARD_LATE.ask_others(services.shards, held)]
     if request.shard:
         shards, count, banned = [], 0, []

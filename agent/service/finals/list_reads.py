@@ -28,7 +28,7 @@ async def read_list(
         Unavailable: (`busy`) the list is still being fetched.
         NotFound: no reachable agent has it, and it is not the current one.
     """
-    held, supply = requested.held(certificate), services.certifier.supply
+    held, supply = requested.held(certificate), services.supply
     for is_retry in (False, True):
         try:
             return await asyncio.to_thread(_read, services, held, read)
@@ -51,5 +51,5 @@ async def read_list(
 
 
 def _read(services: Services, held: Held, read: Callable[[ListReader], Result]) -> Result:
-    with services.certifier.lists.open(held, services.queue.state.erased.closed) as reader:
+    with services.readers.store.lists.open(held, services.queue.state.erased.closed) as reader:
         return read(reader)

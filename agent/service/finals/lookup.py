@@ -17,6 +17,7 @@ from agent.boards.finals import Certificate, Final, certifiable
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
+from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import gets_final, waits
 from agent.replica.state import State
 from agent.service.dispatch import Request
@@ -184,7 +185,7 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
 
 def check_converted(services: Services, space: bytes) -> None:
     """Raise `busy` while the certificates of an older version may be missing."""
-    if services.certifier.converter.is_converting(space):
+    if services.converter.is_converting(space):
         raise Unavailable(
             "busy",
             "the final standings of an older version are being converted",
@@ -263,7 +264,7 @@ async def not_certified(services: Services, requested: RequestedFinal) -> NotFou
             "not_certified", f"{requested.window} is open and accepts entries until {closes}"
         )
     check_converted(services, requested.space)
-    others = await services.certifier.parts_of(requested.space)
+    (others,) = await other_parts(services.shards, [PartQuery(requested.space)])
     seeds = sorted({*services.peers.awaited_seeds()}.union(*(part.seeds for part in others)))
     if seeds and requested.final.override is None:
         return NotFound(

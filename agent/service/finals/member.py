@@ -130,7 +130,7 @@ async def _version_of(services: Services, request: ShowFinalMember) -> _Version:
         services.process_state(_State).versions,
         (name_of_final(services, request), request.version),
     )
-    catalog, revision = services.queue.state.catalog, services.certifier.changes.revision
+    catalog, revision = services.queue.state.catalog, services.final_changes.revision
     version = cache.get(key)
     if version is None or version.catalog is not catalog or version.revision != revision:
         requested = await find_named(services, key[0])

@@ -19,6 +19,7 @@ from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
 from agent.finals.parts import Part, outdated_agents, stranded
+from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
 from agent.replica.final_marks import OverrideFinal
@@ -114,7 +115,7 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     services, options, dry_run = context.services, request.options, request.dry_run
     requested = await find_final(services, request)
     check_converted(services, requested.space)
-    others = await services.certifier.parts_of(requested.space)
+    (others,) = await other_parts(services.shards, [PartQuery(requested.space)])
     state, final = services.queue.state, requested.final
     regions = {name: region for part in others for name, region in part.regions.items()}
     regions |= {agent.name: agent.region for agent in state.ring.active()}

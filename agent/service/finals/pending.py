@@ -6,7 +6,7 @@ import msgspec
 
 from agent.boards.finals import Final
 from agent.finals.deadline import deadline_ms
-from agent.finals.shard_calls import PartQuery
+from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import closed_windows, waits
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
@@ -39,7 +39,7 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
     """List the closed windows of all boards that are waiting for certification."""
     services, certifier = context.services, context.services.certifier
     await certifier.survey_shards()
-    state, elsewhere = services.queue.state, certifier.others.windows()
+    state, elsewhere = services.queue.state, certifier.windows_elsewhere()
 
     def read(snapshot: SqliteSnapshot) -> dict[bytes, tuple[str, Final]]:
         spaces = closed_windows(elsewhere.union(snapshot.spaces()), state)
@@ -50,7 +50,7 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
         }
 
     finals, windows = await services.readers.read(read), []
-    parts = await certifier.others.parts([*map(PartQuery, finals)])
+    parts = await other_parts(services.shards, [*map(PartQuery, finals)])
     for (space, (name, final)), others in zip(finals.items(), parts, strict=True):
         if (placed := state.catalog.placed(space)) is not None:
             deadline = None if final.version else time_text(deadline_ms(space, state))

@@ -63,7 +63,7 @@ async def revision_changes(
     placed, current = requested.placed, requested.final.in_force
     assert placed is not None
     assert current is not None
-    preview = await services.certifier.previews.wait_for(
+    preview = await services.previews.wait_for(
         placed, requested.final, comparison, current_rules=current_rules
     )
     if preview.result is None:

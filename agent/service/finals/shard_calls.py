@@ -17,27 +17,29 @@ from agent.store.final_list import Held
 @calls.SHARD_SURVEY
 async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
     services.leagues.surveyed(survey)
-    return await services.certifier.report(survey)
+    services.certifier.granted = survey.collected
+    services.late_changes.expect(survey.lists)
+    return await services.own_part.report(survey, services.late_changes.counts())
 
 
 @calls.SHARD_PARTS
 async def _parts(services: Services, queries: list[calls.PartQuery]) -> list[Part]:
-    return await services.certifier.own.parts(queries)
+    return await services.own_part.parts(queries)
 
 
 @calls.SHARD_SORT
 async def _sort(services: Services, sorting: calls.Sorting) -> calls.Sorted | None:
-    return await services.certifier.own.sort(sorting)
+    return await services.own_part.sort(sorting)
 
 
 @calls.SHARD_PAGE
 async def _page(services: Services, request: tuple[calls.Sorting, int]) -> list[Ranked]:
-    return await services.certifier.own.page(*request)
+    return await services.own_part.page(*request)
 
 
 @calls.SHARD_RELEASE
 async def _release(services: Services, release: calls.Release) -> None:
-    await services.certifier.own.release(release)
+    await services.own_part.release(release)
 
 
 @calls.SHARD_SEATED
@@ -47,30 +49,30 @@ async def _seated(services: Services, space: bytes) -> bool:
 
 @calls.SHARD_CHUNK
 async def _chunk(services: Services, request: tuple[Held, int]) -> bytes:
-    return await services.certifier.chunk_of(*request)
+    return await services.supply.stored_chunk(*request)
 
 
 @calls.SHARD_LATE
 async def _late(services: Services, held: Held) -> tuple[int, list[Late]]:
-    late = services.certifier.late.of(held)
+    late = services.late_changes.of(held)
     return late.members, [*late.shown]
 
 
 @converter.SHARD_OLD_MARKS
 async def _old_marks(services: Services, since: Revision | None) -> converter.OldMarks:
-    return await services.certifier.converter.old_marks(since)
+    return await services.converter.old_marks(since)
 
 
 @converter.SHARD_OLD_WINDOWS
 async def _old_windows(services: Services, spaces: list[bytes]) -> list[OldWindow]:
-    return await services.certifier.converter.old_windows(spaces)
+    return await services.converter.old_windows(spaces)
 
 
 @converter.SHARD_OLD_ROWS
 async def _old_rows(services: Services, request: tuple[bytes, bytes, int]) -> OldRows:
-    return await services.certifier.converter.old_rows(request)
+    return await services.converter.old_rows(request)
 
 
 @converter.SHARD_OLD_USES
 async def _old_uses(services: Services, spaces: list[bytes]) -> list[converter.Use]:
-    return await services.certifier.converter.uses(spaces)
+    return await services.converter.uses(spaces)

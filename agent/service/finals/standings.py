@@ -120,9 +120,7 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         history=history_of(final, certificate),
         pending=pending_of(services, requested.space, final),
         conflict=final.conflict,
-        late=services.certifier.certified.late_members(
-            requested.held(final.in_force or certificate)
-        ),
+        late=services.certifier.late_members(requested.held(final.in_force or certificate)),
         offset=request.offset,
         total=0,
         entries=[],

@@ -60,7 +60,7 @@ async def complete(agent: Agent) -> int:
         number = 0
         for space in found.marked([Kind.CERTIFICATE]):
             told = final_of(found.slots_of(MARKS_SPACE, space)).in_force
-            number += told is not None and told.hash in agent.certifier.lists.of(space)
+            number += told is not None and told.hash in agent.readers.store.lists.of(space)
         return number
 
     return await agent.readers.read(read)
@@ -68,7 +68,7 @@ async def complete(agent: Agent) -> int:
 
 async def leave(agent: Agent) -> None:
     """Have an agent leave its ring, and wait until it has."""
-    leaving = Leaving(agent.peers, Handover(agent.peers, agent.certifier._calls).lacking)
+    leaving = Leaving(agent.peers, Handover(agent.peers, agent.services.supply._calls).lacking)
     async with asyncio.TaskGroup() as tasks:
         run = tasks.create_task(leaving.run())
         await leaving.leave()
@@ -133,7 +133,7 @@ async def test_leaving_waits_for_a_peer_that_has_certified_but_lost_its_lists(
         shutil.rmtree(tmp_path / "b" / "finals")
         monkeypatch.setattr(FinalCalls, "fetch", fetch_when_allowed)
         monkeypatch.setattr(supply, "EARLIER_RETRY_S", 0)
-        b, handover = await ring.start("b"), Handover(a.peers, a.certifier._calls)
+        b, handover = await ring.start("b"), Handover(a.peers, a.services.supply._calls)
         await same_state(ring)
         assert await handover.lacking() == {"b": 2}
         may_fetch.set()
@@ -147,11 +147,11 @@ async def test_list_without_disk_space_delays_no_other_window(tmp_path):
         a = ring.agents["a"]
         await fill(a, 1)
         await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
-        a.certifier.lists.missing_bytes = lambda size: max(0, size - 1_000)
+        a.readers.store.lists.missing_bytes = lambda size: max(0, size - 1_000)
         ring.clock.ms = CLOSED
         await certified(ring, "daily")
         await eventually(lambda: "disk space" in a.certifier.status().trouble)
-        a.certifier.lists.missing_bytes = lambda _size: 0
+        a.readers.store.lists.missing_bytes = lambda _size: 0
         await certified(ring)
         await eventually(lambda: a.certifier.status().trouble, equals="")
 
@@ -261,7 +261,7 @@ async def test_a_final_is_certified_while_members_are_banned(
         ring.clock.ms = CLOSED
         await certified(ring)
         assert len(banned) == 2
-        assert len(a.certifier.lists.of(space_of(a))) == 1
+        assert len(a.readers.store.lists.of(space_of(a))) == 1
 
 
 @pytest.mark.parametrize("names", [("a",), ("a", "b")])

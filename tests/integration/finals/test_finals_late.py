@@ -68,7 +68,7 @@ async def test_a_ban_that_is_lifted_later_is_listed_by_itself(tmp_path: Path, bo
         assert shown(await rows(a)) == [(1, "q", 4)]
         await a.do(LiftBan(b"x", board, "", "op"))
         await a.readers.flush()
-        assert a.certifier.late.scans == 0
+        assert a.services.late_changes.scans == 0
         held = [Held(space_of(a), told.hash, told.members)]
         assert not await a.readers.read(partial(possibly_late, lists=held))
         await a.do(LiftBan(b"p", board, "it was its brother", "op"))
@@ -141,7 +141,7 @@ async def test_rows_are_fetched_again_also_of_a_board_that_was_reset(
         monkeypatch.setattr(FinalCalls, "fetch", fails_at_first)
         c = await ring.start("c")
 
-        await eventually(lambda: [*c.certifier.lists.of(space)], equals=[told.hash])
+        await eventually(lambda: [*c.readers.store.lists.of(space)], equals=[told.hash])
         assert failed == [space, space]
 
 

@@ -87,7 +87,7 @@ class Week:
     async def final(self, name: str) -> tuple[Final, list[FinalRow]]:
         space, agent = self.space(name), self.agents[name]
         final = final_of(await agent.readers.read(lambda its: its.slots_of(MARKS_SPACE, space)))
-        certificate, lists = final.in_force, agent.certifier.lists
+        certificate, lists = final.in_force, agent.readers.store.lists
         if certificate is None or certificate.hash not in lists.of(space):
             return final, []
         with lists.open(Held(space, certificate.hash, certificate.members)) as reader:

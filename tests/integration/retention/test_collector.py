@@ -257,7 +257,7 @@ async def test_a_turn_drops_a_whole_window(tmp_path: Path) -> None:
         entries = [Entry(f"m{number}", add=1) for number in range(3 * DROP_CELLS)]
         await a.do(Write((Group("daily", entries, range(len(entries))),)))
         clock.ms = NOON + 3 * DAY
-        async with running_loops({"sorting": a.certifier.own.loop.run}, []):
+        async with running_loops({"sorting": a.services.own_part.loop.run}, []):
             while await has(a, DAY_ID):
                 assert a.collector.counts.dropped == 0
                 await a.collector.turn()
@@ -326,13 +326,13 @@ async def test_erasure_that_waits_for_old_standings_delays_no_other(tmp_path, mo
         await agent.do(entry("m"))
         await agent.do(entry("other"))
         space, *_ = await agent.readers.read(lambda snapshot: snapshot.spaces())
-        await eventually(lambda: agent.certifier.converter._uses, equals={})
+        await eventually(lambda: agent.services.converter._uses, equals={})
         row = space, b"hash", pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
         store.change_derived(
             lambda db: db.execute("INSERT INTO final_chunks VALUES (?,?,0,?)", row)
         )
         unconverted.add(space)
-        eraser.needs_names = unconverted.__contains__
+        eraser._needs_names = unconverted.__contains__
 
         def is_confirmed(name):
             return agent.queue.state.erased.find(name).name is None
