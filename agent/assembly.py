@@ -19,13 +19,13 @@ import structlog
 from agent.backups.schedule import BackupSchedule
 from agent.config import Config
 from agent.errors import Indefinite, Refused
-from agent.finals.certifier import Certifier
 from agent.finals.changes import FinalChanges
 from agent.finals.conversion.converter import Converter
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.handover import Handover
 from agent.finals.late import LateChanges
 from agent.finals.leagues.loop import Leagues
+from agent.finals.loop import CertifierLoop
 from agent.finals.making import ListMaker
 from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
@@ -173,12 +173,12 @@ def assemble(
         calls,
         config.keeping.interval_s,
         converter.list_of,
-        on_stored=lambda held: services.certifier.fetched(held),  # noqa: PLW0108
+        on_stored=lambda held: certifying.fetched(held),  # noqa: PLW0108
     )
     late = LateChanges(queue, scans, shards, supply)
     maker = ListMaker(queue, lists, shards, own, supply)
     expired_bans = ExpiredBans(queue, scans, lists, supply)
-    certifier = Certifier(
+    certifying: CertifierLoop = CertifierLoop(
         peers,
         shards,
         calls,
@@ -206,7 +206,7 @@ def assemble(
         wall_ms=peers.now_ms,
         cutoff=cutoff,
         needs_names=converter.needs_names,
-        shared_expiry=certifier.expiry,
+        shared_expiry=certifying.certifier.expiry,
         awaited_seeds=peers.awaited_seeds,
     )
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
@@ -228,7 +228,7 @@ def assemble(
         cell_scrubber=cell_scrubber,
         auditor=auditor,
         collector=collector,
-        certifier=certifier,
+        certifier=certifying.certifier,
         final_changes=changes,
         own_part=own,
         late_changes=late,
@@ -256,7 +256,7 @@ def assemble(
         own.committed,
         late.committed,
         changes.committed,
-        certifier.committed,
+        certifying.committed,
         leagues.committed,
     ]
     loops: dict[str, Loop] = {
@@ -272,7 +272,7 @@ def assemble(
         "cell_scrubber": cell_scrubber.run,
         "auditor": auditor.run,
         "collector": collector.run,
-        "certifier": certifier.run,
+        "certifier": certifying.run,
         "final_scans": scans.watch,
         "previews": services.previews.loop.run,
         "leagues": leagues.run,

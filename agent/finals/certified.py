@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-import structlog
+from structlog.typing import FilteringBoundLogger
 
 from agent.boards.finals import Final
 from agent.boards.windows.retention_marks import window_fields
@@ -19,13 +19,12 @@ from agent.store.final_list import Held
 from agent.store.finals import final_in
 from agent.store.reads import Snapshot
 
-logger = structlog.get_logger()
-
 
 class CertifiedWindows:
     """What the certifier has last seen of the windows with certificates."""
 
-    def __init__(self) -> None:
+    def __init__(self, log: FilteringBoundLogger) -> None:
+        self._log = log
         self._current: dict[bytes, Held] = {}
         self._excluding: dict[bytes, int] = {}  # the versions that await a return
         self.conflicts: set[bytes] = set()
@@ -43,7 +42,7 @@ class CertifiedWindows:
             self.conflicts.discard(space)
         elif space not in self.conflicts:
             self.conflicts.add(space)
-            logger.error("finals_conflict", **window_fields(space))
+            self._log.error("finals_conflict", **window_fields(space))
 
     def current_lists(self, state: State) -> list[Held]:
         """The current lists of the windows that have not expired."""

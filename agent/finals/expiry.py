@@ -10,14 +10,28 @@ from collections.abc import Collection, Sequence
 
 from agent.boards.finals import shared_series
 from agent.boards.windows.retention_marks import series_window_of
-from agent.finals.shard_calls import Report
+from agent.crdt.slot import Kind
+from agent.finals.shard_calls import LateCount, Report
 from agent.replica.state import State
 from agent.retention.due import SharedExpiry
+from agent.store.reads import Snapshot
 
 
 def collected_of(state: State) -> dict[bytes, str]:
-    """What shard 0 sends in a survey: by series, the newest window that has expired."""
+    """By series, the newest window that has expired in this shard."""
     return {series: state.marks.collected(series) for series in shared_series(state.catalog)}
+
+
+def report_in(snapshot: Snapshot, state: State, late: dict[bytes, LateCount]) -> Report:
+    """A shard's response to a survey. The snapshot must be at least as new as `state`."""
+    marks, series = state.marks, shared_series(state.catalog)
+    windows = [
+        space
+        for space, *_ in marks.grouped(snapshot.spaces())
+        if (place := series_window_of(space)) and place.series in series
+    ]
+    acknowledged = {each: marks.window(Kind.ACK, each, state.agent) for each in series}
+    return Report(windows, acknowledged if state.caught_up else {}, collected_of(state), late)
 
 
 def acknowledged_in(reports: Sequence[Report], series: bytes) -> str:

@@ -15,10 +15,8 @@ from functools import partial
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.final_rows import Ranked
-from agent.boards.finals import shared_series
-from agent.boards.windows.retention_marks import series_window_of
-from agent.crdt.slot import Kind
 from agent.errors import StoreError, Unavailable
+from agent.finals.expiry import report_in
 from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
 from agent.finals.shard_calls import (
     PAGE_ROWS,
@@ -101,17 +99,7 @@ class OwnPart:
                 del self._windows[space], self._queried_s[space]
                 self._cutoff.finished(space)
         state = self._queue.state  # first, so that the snapshot has all that it acknowledges
-        marks, series = state.marks, shared_series(state.catalog)
-        windows = await self._readers.read(
-            lambda snapshot: [
-                space
-                for space, *_ in marks.grouped(snapshot.spaces())
-                if (place := series_window_of(space)) and place.series in series
-            ]
-        )
-        acknowledged = {each: marks.window(Kind.ACK, each, state.agent) for each in series}
-        collected = {each: marks.collected(each) for each in series}
-        return Report(windows, acknowledged if state.caught_up else {}, collected, late)
+        return await self._readers.read(partial(report_in, state=state, late=late))
 
     async def parts(self, queries: Sequence[PartQuery]) -> list[Part]:
         """Describe some windows, and start reading the sums that are needed."""

@@ -37,10 +37,19 @@ class Cutoff:
     Args:
         state: returns the newest state.
         confirmed_ms: returns the time; None while it is not confirmed.
+        steady_s: a clock for waiting.
+        attempts_max: replaces ATTEMPTS_MAX.
     """
 
-    def __init__(self, state: Callable[[], State], confirmed_ms: Callable[[], int | None]) -> None:
-        self._state, self._confirmed_ms = state, confirmed_ms
+    def __init__(
+        self,
+        state: Callable[[], State],
+        confirmed_ms: Callable[[], int | None],
+        steady_s: Callable[[], float] = time.monotonic,
+        attempts_max: int | None = None,
+    ) -> None:
+        self._state, self._confirmed_ms, self._steady_s = state, confirmed_ms, steady_s
+        self._attempts_max = attempts_max or ATTEMPTS_MAX
         self._attempts: Counter[tuple[bytes, int]] = Counter()  # by window and version
         self._grid_s = GRID_MIN_S
         self._cutoff_s: int | None = None
@@ -54,7 +63,7 @@ class Cutoff:
         """Count a step that moderation can force to be repeated."""
         self._attempts[space, version] += 1
         self._expire()
-        if self._cutoff_s is not None or self._attempts[space, version] <= ATTEMPTS_MAX:
+        if self._cutoff_s is not None or self._attempts[space, version] <= self._attempts_max:
             return
         if (now_ms := self._confirmed_ms()) is not None:
             self._begin((now_ms // 1_000 // self._grid_s + 1) * self._grid_s)
@@ -66,11 +75,11 @@ class Cutoff:
 
     def time_for(self, space: bytes, version: int) -> int | None:
         """The cutoff that the other shards must adopt for a window, in seconds since 1970."""
-        return self._cutoff_s if self._attempts[space, version] > ATTEMPTS_MAX else None
+        return self._cutoff_s if self._attempts[space, version] > self._attempts_max else None
 
     def adopt(self, space: bytes, version: int, cutoff_s: int) -> None:
         """Follow shard 0's cutoff for a window."""
-        self._attempts[space, version] = ATTEMPTS_MAX + 1
+        self._attempts[space, version] = self._attempts_max + 1
         if cutoff_s > self._adopted_s:
             self._release()
             self._adopted_s = cutoff_s
@@ -115,7 +124,7 @@ class Cutoff:
             elif made_ms is not None and not self._held_until:
                 grid_s = min(cutoff_s & -cutoff_s, GRID_MAX_S)
                 self._held, self._grid_s = self._starved(), min(2 * grid_s, GRID_MAX_S)
-                self._held_until = time.monotonic() + HELD_SHARE * grid_s
+                self._held_until = self._steady_s() + HELD_SHARE * grid_s
         self._bans, self._erased = self._bans.with_rows(rows), self._erased.with_rows(rows)
         self._drop_bans(row.body for row in rows if row.slot[0] == Kind.ERASURE)
 
@@ -135,10 +144,10 @@ class Cutoff:
         return row.minor  # 0 for a key
 
     def _starved(self) -> set[tuple[bytes, int]]:
-        return {key for key, count in self._attempts.items() if count > ATTEMPTS_MAX}
+        return {key for key, count in self._attempts.items() if count > self._attempts_max}
 
     def _expire(self) -> None:
-        if self._held_until and time.monotonic() >= self._held_until:
+        if self._held_until and self._steady_s() >= self._held_until:
             self._release()
 
     def _release(self) -> None:

@@ -39,8 +39,8 @@ from agent.startup.identity import Evidence, StartRecord, decide
 from agent.store.committer import Committer
 from agent.store.identity import Identity
 from agent.store.reads import Snapshot
+from cluster.simulator.certifying import Certifying
 from cluster.simulator.disk import Disk
-from cluster.simulator.following import Certifying
 from cluster.simulator.script import Settings
 
 Answered: TypeAlias = Reply | ExchangeRefused
@@ -56,7 +56,7 @@ class SimulatedAgent:
     heads: the agents whose logs this process has read to the head.
     seeds: the members that its configuration names.
     served: the state that the last reply was made from.
-    certifying: what it knows of windows that it has not certified yet.
+    certifying: the host of its certifier.
     seen: what happened to it that a run must prove (a Counter that all agents share).
     """
 
@@ -73,7 +73,6 @@ class SimulatedAgent:
         self.heads: set[str] = set()
         self.seeds: Callable[[], set[str]] = set
         self.served: dict[Key, Value] = {}
-        self.certifying = Certifying()
         self._settings, self._seen = settings, seen
         self._logs: dict[int, int] = {}
         self._callers = Callers(f"sim://{place}")
@@ -86,6 +85,7 @@ class SimulatedAgent:
         self._departure: Departure | None = None
         self._know_removal: set[int] = set()
         self.committer = Committer(disk, self.new_identity)
+        self.certifying = Certifying(disk, lambda: self.state, self.run, chance, seen)
 
     @property
     def takes_part(self) -> bool:

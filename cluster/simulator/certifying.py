@@ -1,262 +1,343 @@
-"""Certifies finals in virtual time: the agent's own steps, one at a time.
+"""The certifier's `Host` in a simulated process.
 
-What agent/finals does in a loop over readers and a queue is done here in moves. A move either
-looks (at a snapshot of now) and prepares what is to be done, or does what was prepared: in between
-anything may happen to the agent, as it may while a reader scans or an operation waits.
+The product's certifier runs as a coroutine, which is suspended after each read and before each
+write. A move resumes it once. Between two moves anything may happen to the agent.
 """
+# ruff: noqa: ARG002, D102 -- `Host` declares and documents the methods
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import closing, nullcontext
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Generator,
+    Iterator,
+    Sequence,
+)
+from contextlib import closing, nullcontext, suppress
 from functools import partial
-from typing import NamedTuple
+from random import Random
+from types import coroutine
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from agent.boards.final_rows import FinalRow, ListHeader, Ranked
-from agent.boards.finals import Certificate, Final, Step, kind_in
+import structlog
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.erasures import KEY_BYTES
+from agent.boards.final_rows import FinalRow, Ranked
+from agent.boards.finals import Final
 from agent.crdt.slot import Kind
-from agent.finals.deadline import with_deadline
+from agent.errors import TallyringError, Unavailable
+from agent.finals.certifier import Certifier, closed_in
+from agent.finals.changes import FinalChanges, Revision
 from agent.finals.drafting import merged_list
 from agent.finals.expired_bans import expired_bans_in
-from agent.finals.parts import basis_of
+from agent.finals.expiry import report_in
+from agent.finals.parts import Part, basis_of, part_of
+from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
 from agent.finals.standings import Ordered, Summed, summed
-from agent.finals.steps import (
-    Copied,
-    CopyStandings,
-    FetchRows,
-    Finish,
-    KeepOut,
-    MakeKey,
-    PendingWindow,
-    Say,
-    SumStandings,
-    Wait,
-    closed_windows,
-    gets_final,
-    next_action,
-)
-from agent.replica.final_marks import MakeHashKey, MarkUnchanged, SayFinal
+from agent.finals.steps import Copied, CopyStandings, PendingWindow
+from agent.finals.supply import Need
+from agent.replica.final_marks import AddMarks, MarkUnchanged, SayFinal
 from agent.replica.moderation import ContinueBans
+from agent.replica.operation import Operation
+from agent.replica.state import State
+from agent.retention.cutoff import GRID_MAX_S, Cutoff
+from agent.store.committer import Commit
 from agent.store.final_list import Held, chunk_count, rows_in, unpaced
 from agent.store.finals import final_in
+from agent.store.reads import Snapshot
 from cluster.simulator import lists
-from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.final_rows import group_problems, rows_on
+from cluster.simulator.disk import Disk
+
+Result = TypeVar("Result")
+Task: TypeAlias = Coroutine[Any, Any, object]
+Shard: TypeAlias = tuple["Certifying", Collection[str]]
+"""Another shard of the region, and the agents that it cannot reach."""
 
 ROWS_MAX = 10**6
-KEY_BYTES = 16
-
-Source = Callable[[bytes, bytes, int], bytes | None]
-"""(space, hash, number) -> a chunk of a final from some other agent's disk; None: from none."""
-Told = Callable[[str, bytes, bytes], None]
-"""(what, a window's space, a hash): what the run's judge is told of: copied, frozen."""
+ATTEMPTS_MAX = 2  # so that every version gets a moderation cutoff
+WORK_S = 0.25  # by the steady clock, so that a cutoff lasts for several events
+BLOCKED_SHARE = 0.05  # of turns, for each of an unconfirmed clock and a conversion
 
 
-class Sorted(NamedTuple):
-    """The members of a window in one shard, best first."""
+class Surroundings(NamedTuple):
+    """What a process can reach while it works, and who observes it.
 
-    basis: bytes
-    summed: Summed
-    members: list[Ranked]
-
-
-def sorted_shard(shard: SimulatedAgent, space: bytes) -> Sorted:
-    """Sort a window's members in one shard."""
-    placed = shard.state.catalog.placed(space)
-    if placed is None:
-        return Sorted(basis_of(None), Summed(0, 0, 0), [])
-    with closing(Ordered(shard.disk.snapshot(), placed, shard.state, unpaced)) as ordered:
-        return Sorted(basis_of(placed), ordered.summed, ordered.page(ROWS_MAX))
-
-
-class Mover:
-    """Makes the next move of one agent towards finals.
-
-    Args:
-        source: where chunks of finals are fetched.
-        tell: told what was copied and frozen.
-        unreachable: the agents that this one cannot reach.
-        on_copy: called with the step, hash and rows of each new list.
-        others: the other shards of its region; None for one that does not respond.
+    on_copy: called with the step, hash and rows of each new list.
+    on_freeze: called with the space and body of each frozen mark.
+    shards: the others of its region; None for one that does not respond.
     """
+
+    now_ms: int = 0
+    peers: Sequence[Disk] = ()
+    unreachable: Collection[str] = ()
+    on_copy: Callable[[CopyStandings, bytes, list[FinalRow]], None] = lambda *_: None
+    on_freeze: Callable[[bytes, bytes], None] = lambda *_: None
+    shards: Sequence[Shard | None] = ()
+
+
+@coroutine
+def pause() -> Generator[None]:
+    """Suspend a task until its next move."""
+    yield
+
+
+def resume(task: Task) -> Task | None:
+    """Run a task up to its next pause; None if it has ended or failed."""
+    with suppress(StopIteration, TallyringError):
+        task.send(None)
+        return task
+    return None
+
+
+def sorted_shard(disk: Disk, placed: BoardWindow, state: State) -> tuple[Summed, list[Ranked]]:
+    """The sum and the sorted members of a window in one shard."""
+    with closing(Ordered(disk.snapshot(), placed, state, unpaced)) as ordered:
+        return ordered.summed, ordered.page(ROWS_MAX)
+
+
+class Certifying:
+    """The host, and what the process remembers of final standings.
+
+    purged: the IDs of the erased names that were removed from its lists.
+    followed: the windows whose sums have changed since they were last checked.
+    changes, feed_revision: of certificates, and up to where the feed has read them.
+    listeners: called after each commit.
+    """
+
+    interval_s = 0.0
+    log = structlog.wrap_logger(
+        None, wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL)
+    )
 
     def __init__(
         self,
-        agent: SimulatedAgent,
-        now_ms: int,
-        source: Source,
-        tell: Told,
+        disk: Disk,
+        state: Callable[[], State],
+        run: Callable[[Sequence[Operation], int], Sequence[object]],
+        chance: int,
         seen: Counter[str],
-        unreachable: Collection[str],
-        on_copy: Callable[[CopyStandings, bytes, list[FinalRow]], None],
-        others: Sequence[SimulatedAgent | None] = (),
     ) -> None:
-        self._agent = agent
-        self._its = agent.certifying
-        self._its.now_ms = now_ms
-        self._source = source
-        self._tell = tell
-        self._seen = seen
-        self._unreachable = unreachable
-        self._on_copy = on_copy
-        self._others = others
-        self.problems: list[str] = []
+        self._disk, self.state, self._run, self._seen = disk, state, run, seen
+        self._random = Random(f"certifier {chance}")
+        self.shard, self.is_sharded = state().shard or 0, state().shard is not None
+        self.lists_of, self.new_key = disk.lists_of, partial(self._random.randbytes, KEY_BYTES)
+        # Seeds, old certificates, the status and late comparisons are not modeled here.
+        self.awaited_seeds, self.is_converted = list[str], lambda: True
+        self.trouble, self.late_counts = str, dict[bytes, LateCount]
+        self.around, self._steady_s = Surroundings(), 0.0
+        self._is_unconfirmed = self._is_paused = self._has_changed = False
+        self._turn: Task | None = None
+        self._fetch: Task | None = None
+        self._wanted: dict[Held, bool] = {}  # whether an attempt has failed
+        self.purged, self.followed = set[bytes](), set[bytes]()
+        self.changes = FinalChanges()
+        self.feed_revision: Revision | None = None
+        self.cutoff = Cutoff(self.state, self.confirmed_ms, self.steady_s, ATTEMPTS_MAX)
+        self.certifier = Certifier(self, self.cutoff)
+        self.listeners: list[Callable[[Commit], object]] = [
+            self.cutoff.committed,
+            self.changes.committed,
+            self.certifier.committed,
+        ]
 
-    def move(self) -> bool:
-        """Do what was prepared, or prepare the next step; returns whether there was one."""
-        progress, agent = self._its, self._agent
-        if progress.prepared:
-            progress.prepared.popleft()()
-            return True
-        snapshot, state = agent.disk.snapshot(), agent.state
-        kinds = kind_in(state.shard, Kind.CERTIFICATE), Kind.DIGEST
-        elsewhere = (space for report in progress.reports for space in report.windows)
-        closed = closed_windows({*snapshot.spaces(), *elsewhere}, state)
-        spaces = sorted(closed.union(snapshot.marked(kinds), progress.pending))
-        for number in range(len(spaces)):
-            at = (progress.turn + number) % len(spaces)
-            self._look(spaces[at])
-            if progress.prepared:
-                progress.turn = at + (number > 0)
-                return True
-        return False
+    def committed(self, commit: Commit) -> None:
+        """Call after each commit."""
+        for listener in self.listeners:
+            listener(commit)
+        for outcome in commit.outcomes:
+            self.followed |= outcome.late.keys() & self.certifier.pending.keys()
 
-    def _look(self, space: bytes) -> None:
-        """Look at one window and prepare its next step."""
-        progress, state, disk = self._its, self._agent.state, self._agent.disk
-        final = final_in(disk.snapshot(), space)
-        unqueried = PendingWindow(others=None if self._others else ())
-        window, held = progress.pending.setdefault(space, unqueried), disk.lists_of(space)
-        others = window.others or ()
-        final = with_deadline(final, space, state, progress.now_ms, self._unreachable, others)
-        lost = [each for each in final.hashes - held.keys() if self._source(space, each, 0) is None]
-        match next_action(
-            space, window, final, held, state, unreachable=self._unreachable, lost=lost
-        ):
-            case Wait():
-                if final.in_force is None and not gets_final(space, state):
-                    progress.pending.pop(space)
-                self._fetch_earlier(space, final)
-            case Finish(kept):
-                progress.pending.pop(space)
-                if held.keys() - kept:
-                    progress.prepared.append(partial(disk.keep_lists, space, kept))
-                else:
-                    self._fetch_earlier(space, final)
-            case MakeKey():
-                making = MakeHashKey(self._agent.new_log().to_bytes(KEY_BYTES))
-                progress.prepared.append(partial(self._run, making))
-            case SumStandings(placed):
-                standings = summed(disk.snapshot(), placed, state, unpaced)
-                reads = window.begin_sum(state, placed).read
-                progress.prepared.append(lambda: reads(standings.total, standings.lsn))
-                progress.followed.add(space)
-            case KeepOut() as keep_out:
-                self._keep_out(keep_out, window)
-            case CopyStandings() as copy:
-                self._copy(copy, window)
-            case FetchRows(certificate):
-                self._fetch(space, certificate)
-            case Say() as action:
-                progress.prepared.append(lambda: self._say(action, window))
+    def wait_out_cutoff(self) -> None:
+        """Advance the steady clock beyond the longest cutoff."""
+        self._steady_s += GRID_MAX_S
 
-    def _run(self, operation: SayFinal | MakeHashKey) -> bool:
-        answer = self._agent.run([operation], self._its.now_ms)[0]
+    def work(self, around: Surroundings, moves: int) -> Iterator[None]:
+        """Make moves, and yield after each. Stops early when a whole turn has changed nothing."""
+        self.around, self._has_changed = around, True
+        self._steady_s += WORK_S
+        for _ in range(0 if self.shard else moves):
+            if self._turn is None:
+                if not self._has_changed and self._fetch is None:
+                    return
+                self._is_unconfirmed = self._random.random() < BLOCKED_SHARE
+                self._is_paused = self._random.random() < BLOCKED_SHARE
+                self._has_changed = self._is_unconfirmed or self._is_paused
+            self._turn = resume(self._turn or self.certifier.turn())
+            self._fetch = resume(self._fetch or self._fetch_wanted())
+            yield
+
+    def run_survey(self, around: Surroundings) -> None:
+        """Survey the other shards, without interruption."""
+        self.around, task = around, self.certifier.survey()
+        while resume(task):
+            pass
+
+    def part(self, unreachable: Collection[str], query: PartQuery) -> Part:
+        """This shard's response to a query of shard 0."""
+        space, snapshot = query.space, self._disk.snapshot()
+        if query.cutoff_s is not None:
+            self.cutoff.adopt(space, query.version, query.cutoff_s)
+        state, total = self.cutoff.state_for(space, query.version, self.state()), None
+        placed = state.catalog.placed(space) if query.needs_total else None
+        if placed is not None and state.marks.closed_by_any(placed.counted.marks, placed.window.id):
+            total = summed(snapshot, placed, state, unpaced).total
+        has_entries = space in snapshot.spaces()
+        return part_of(space, state, total, has_entries=has_entries, unreachable=unreachable)
+
+    async def _fetch_wanted(self) -> None:
+        for held in [*self._wanted]:
+            chunks, count = list[bytes](), chunk_count(held.members, lists.CHUNK_ROWS)
+            while len(chunks) < count and (database := self._list_at_peer(held)):
+                chunks.append(lists.chunks_of(database)[len(chunks)])
+                await pause()
+            if len(chunks) == count:
+                stored, database = lists.written(held.space, *rows_in(chunks), self.state().erased)
+                assert stored == held, "the rows of a list do not match its hash"
+                self._disk.add_list(held, database)
+                self._wanted.pop(held, None)
+                self.certifier.fetched(held)
+                self._seen["final fetched"] += 1
+                self._has_changed = True
+            elif self._wanted.get(held) is False:
+                self._wanted[held] = self._has_changed = True
+
+    def _list_at_peer(self, held: Held) -> bytes | None:
+        return next(filter(None, (peer.list_of(*held[:2]) for peer in self.around.peers)), None)
+
+    def _other_shards(self) -> list[Shard]:
+        if None in self.around.shards:
+            raise Unavailable("busy", "a shard does not respond")
+        return [*filter(None, self.around.shards)]
+
+    def _observe(self, mark: SayFinal, before: Final) -> None:
+        if mark.kind == Kind.CERTIFICATE:
+            self._seen["certificate adopted" if before.certified_by(()) else "certified"] += 1
+        elif mark.kind == Kind.FROZEN:
+            self._seen["frozen" if mark.said else "thawed"] += 1
+            self.around.on_freeze(mark.space, mark.said)
+        elif self._is_unconfirmed or self._is_paused:
+            self._disk.problems.append("published a digest while it had to wait")
+
+    # --- the `Host` ------------------------------------------------------------------------
+
+    def confirmed_ms(self) -> int | None:
+        return None if self._is_unconfirmed else self.around.now_ms
+
+    def steady_s(self) -> float:
+        return self._steady_s
+
+    def unreachable(self) -> Collection[str]:
+        return self.around.unreachable
+
+    def is_paused(self, space: bytes) -> bool:
+        return self._is_paused
+
+    def request(self, held: Held, need: Need) -> None:
+        self._wanted.setdefault(held, False)
+
+    def has_failed(self, held: Held) -> bool:
+        return self._wanted.get(held, False)
+
+    is_overdue = has_failed
+
+    async def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
+        for held in [e for e in self._wanted if e.space == space and e.hash not in hashes]:
+            del self._wanted[held]
+        if self.lists_of(space).keys() - {*hashes}:
+            self._disk.keep_lists(space, frozenset(hashes))
+
+    async def read(self, function: Callable[[Snapshot], Result]) -> Result:
+        result = function(self._disk.snapshot())
+        await pause()
+        return result
+
+    async def submit(self, operation: Operation) -> bool:
+        await pause()
+        mark = operation if isinstance(operation, SayFinal) else None
+        before = mark and final_in(self._disk.snapshot(), mark.space)
+        (answer,) = self._run([operation], self.around.now_ms)
+        if isinstance(answer, TallyringError):
+            raise answer
+        if mark and before and answer:
+            self._observe(mark, before)
+        self._has_changed = self._has_changed or mark is not None
+        self._seen["excluded agent returned"] += isinstance(operation, AddMarks)
         return answer is True
 
-    def _keep_out(self, action: KeepOut, window: PendingWindow) -> None:
-        """Prepare to disqualify the members without a row whose ban has expired."""
-        (placed, final, basis), disk = action, self._agent.disk
-        expired = dict(expired_bans_in(disk.snapshot(), placed, final, unpaced))
+    async def run_all(self, steps: Sequence[Callable[[], Awaitable[bool]]]) -> list[bool]:
+        return [await step() for step in steps]
+
+    async def find_closed(self, elsewhere: set[bytes]) -> set[bytes]:
+        return closed_in(self._disk.snapshot(), self.state(), elsewhere)
+
+    async def survey(self, survey: Survey) -> list[Report]:
+        for shard, _ in filter(None, self.around.shards):
+            shard.certifier.granted = survey.collected
+        return [
+            report_in(each._disk.snapshot(), each.state(), {}) for each, _ in self._other_shards()
+        ]
+
+    async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
+        self._seen["window waits for an unknown shard"] += (
+            bool(queries) and None in self.around.shards
+        )
+        parts: list[Sequence[Part]] = [
+            [shard.part(cut, query) for shard, cut in self._other_shards()] for query in queries
+        ]
+        self._seen["empty shard"] += not all(part.has_entries for each in parts for part in each)
+        return parts
+
+    async def sum(self, space: bytes, window: PendingWindow, state: State) -> None:
+        placed = state.catalog.placed(space)
+        assert placed is not None
+        digest_sum = window.begin_sum(state, placed)
+        total, _, lsn = await self.read(lambda snapshot: summed(snapshot, placed, state, unpaced))
+        digest_sum.read(total, lsn)
+        self.followed.add(space)
+
+    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+        expired = dict(expired_bans_in(self._disk.snapshot(), placed, final, unpaced))
+        for each in final.lists if expired else ():
+            if database := self._disk.list_of(placed.space, each.hash):
+                for row in lists.content_of(database)[1]:
+                    expired.pop(row.member or b"", None)
+            elif not self.has_failed(Held(placed.space, each.hash, each.members)):
+                raise Unavailable("busy", "the list is being fetched")
         if expired:
-            self._fetch_earlier(placed.space, final)
-            if self._its.prepared:
-                return
-        for hash_ in final.hashes:
-            for row in rows_on(self._agent, placed.space, hash_) or ():
-                expired.pop(row.member or b"", None)
+            bans = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
+            is_continued = await self.submit(bans)
+            self._seen["expired ban continued"] += is_continued
 
-        def write() -> None:
-            operation = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
-            answer = self._agent.run([operation], self._its.now_ms)[0] if expired else False
-            if isinstance(answer, bool):
-                window.bans_checked = basis
-                self._seen["expired ban continued"] += answer
-
-        self._its.prepared.append(write)
-
-    def _copy(self, copy: CopyStandings, window: PendingWindow) -> None:
-        """Prepare to store the list, if the standings have its digest."""
-        agent, space, scope = self._agent, copy.window.space, copy.window.scope
-        agent.disk.keep_lists(space, copy.final.hashes)
-        window.copied = {}
-        shards = [shard for shard in (agent, *self._others) if shard is not None]
-        sorts = [sorted_shard(shard, space) for shard in shards]
-        if None in self._others or any(each.basis != basis_of(copy.window) for each in sorts):
-            return
-        if not copy.fits(sum(each.summed.total for each in sorts)):
-            return
-        base = copy.base and agent.disk.list_of(space, copy.base.hash)
+    async def make_list(self, copy: CopyStandings) -> Copied | None:
+        space, scope = copy.window.space, copy.window.scope
+        shards, sorts = [self, *(shard for shard, _ in self._other_shards())], []
+        for shard in shards:
+            state = shard.cutoff.state_for(space, copy.final.version, shard.state())
+            placed = state.catalog.placed(space)
+            if placed is None or basis_of(placed) != basis_of(copy.window):
+                return None
+            sorts.append(sorted_shard(shard._disk, placed, state))
+        if not copy.fits(sum(each.total for each, _ in sorts)):
+            return None
+        base = copy.base and self._disk.list_of(space, copy.base.hash)
         with lists.opened(base) if base else nullcontext() as reader:
-            header, merged = merged_list(copy, [each.members for each in sorts], reader, unpaced)
+            header, merged = merged_list(copy, [members for _, members in sorts], reader, unpaced)
             rows = [*merged]
         held, _ = lists.written(space, header, rows, copy.state.erased)
-        self.problems += group_problems(agent, copy, rows, self._seen)
-        self._on_copy(copy, held.hash, rows)
-        self._tell("copied", space, held.hash)
-
-        def release() -> None:
-            for shard, sort in zip(shards, sorts, strict=True):
-                bans = shard.state.bans
-                is_same = bans.hidden_sum(scope) == copy.state.bans.hidden_sum(scope)
-                if is_same and shard.closed != "failed":
-                    shard.run([MarkUnchanged(*held, sort.summed.lsn, bans)], self._its.now_ms)
-            window.copied = {copy.digest: Copied(held.hash, sorts[0].summed.lsn)}
-
-        self._its.prepared += [partial(self._store, held, header, rows), release]
-
-    def _store(self, held: Held, header: ListHeader, rows: Iterable[FinalRow]) -> None:
-        stored, database = lists.written(held.space, header, rows, self._agent.state.erased)
-        assert stored == held, "the rows of a list do not match its hash"
-        self._agent.disk.add_list(held, database)
-
-    def _fetch_earlier(self, space: bytes, final: Final) -> None:
-        """Prepare to fetch a certified list that is not the current one."""
-        for certificate in final.lists:
-            if not self._its.prepared and certificate.hash not in self._agent.disk.lists_of(space):
-                self._fetch(space, certificate)
-
-    def _fetch(self, space: bytes, certificate: Certificate) -> None:
-        """Prepare to fetch the rows of a certificate, a chunk at a time."""
-        progress, held = self._its, Held(space, certificate.hash, certificate.members)
-        count, chunks = chunk_count(held.members, lists.CHUNK_ROWS), list[bytes]()
-
-        def take() -> None:
-            chunk = self._source(space, held.hash, len(chunks))
-            if chunk is None:
-                progress.prepared.clear()
-                return
-            chunks.append(chunk)
-            if len(chunks) == count:
-                self._store(held, *rows_in(chunks))
-                self._seen["final fetched"] += 1
-
-        if self._source(space, held.hash, 0) is not None:
-            progress.prepared += [take] * count
-
-    def _say(self, action: Say, window: PendingWindow) -> None:
-        stored = self._run(action.mark)
-        window.said(action.step, stored=stored)
-        match action.step:
-            case Step.FREEZE if stored:
-                self._seen["frozen"] += 1
-                self._tell("frozen", action.mark.space, action.mark.said)
-            case Step.FREEZE:
-                self._seen["changed while it was copied"] += 1
-            case Step.THAW:
-                self._seen["thawed"] += stored
-            case Step.CERTIFY:
-                self._seen["certified"] += stored
-            case Step.ADOPT:
-                self._seen["certificate adopted"] += stored
+        self._seen["copied as of a cutoff"] += self.cutoff.erasures() is not None
+        self.around.on_copy(copy, held.hash, rows)
+        await pause()
+        self._disk.add_list(*lists.written(space, header, rows, self.state().erased))
+        await pause()
+        for shard, (each, _) in zip(shards, sorts, strict=True):
+            bans = shard.state().bans
+            is_same = bans.hidden_sum(scope) == copy.state.bans.hidden_sum(scope)
+            if is_same and shard in (self, *dict(filter(None, self.around.shards))):
+                shard._run([MarkUnchanged(*held, each.lsn, bans)], self.around.now_ms)
+        return Copied(held.hash, sorts[0][0].lsn)

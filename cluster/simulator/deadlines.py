@@ -64,4 +64,6 @@ def _is_overdue(agent: SimulatedAgent, space: bytes) -> bool:
         return True
     after = definition.windows[-1].certify_after
     closes_ms = plain.times_of(definition, plain.split(space)[1])[0]
-    return after is not None and closes_ms + plain.duration_ms(after) <= agent.certifying.now_ms
+    return (
+        after is not None and closes_ms + plain.duration_ms(after) <= agent.certifying.around.now_ms
+    )

@@ -1,6 +1,6 @@
 """Checks finals against a plain history: one content a version, and nothing lacking.
 
-The agents take the product's own steps (certifying.py). Here is the other opinion: which entries
+The agents run the product's certifier (certifying.py). Here is the other opinion: which entries
 were written on time, which cells each copy was made of, which overrides were said, and which
 certificates must therefore be equal, complete, and never changed.
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgpack
 
@@ -25,12 +26,12 @@ from agent.finals.standings import summed
 from agent.finals.steps import CopyStandings, closed_windows
 from agent.replica.final_marks import OverrideFinal
 from agent.store.finals import final_in
-from cluster.simulator import lists, plain
+from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.certifying import Mover
+from cluster.simulator.certifying import Surroundings
 from cluster.simulator.deadlines import Votes, absent_in
 from cluster.simulator.events import Override
-from cluster.simulator.final_rows import copy_problems, late_problems
+from cluster.simulator.final_rows import copy_problems, group_problems, late_problems
 from cluster.simulator.history import show
 from cluster.simulator.keeping import ENTRY_KINDS
 from cluster.simulator.payouts import Payouts
@@ -86,44 +87,18 @@ class Finals:
 
     # --- what agents do --------------------------------------------------------------------
 
-    def move(self, place: Place, now_ms: int, moves: int, cut: Mapping[int, bool]) -> bool:
-        """Let an agent make some moves; returns whether it made any.
-
-        Args:
-            cut: by place, whether the agent can't reach it.
-        """
+    def move(self, place: Place, now_ms: int, moves: int, cut: Mapping[int, bool]) -> None:
+        """Let an agent's certifier make some moves. `cut`: by place, whether it is unreachable."""
         agent = place.agent
         if agent is None or not agent.takes_part:
-            return False
-
-        def source(space: bytes, hash_: bytes, number: int) -> bytes | None:
-            for other in self._places:
-                if other.agent is None or other is place or other.gone or cut.get(other.index):
-                    continue
-                if (database := other.agent.disk.list_of(space, hash_)) is not None:
-                    return lists.chunks_of(database)[number]
-            return None
-
-        def tell(what: str, space: bytes, digest: bytes) -> None:
-            self._told(agent, what, space, digest)
-
-        reached = {p.name for p in self._places if p.agent and not p.gone and not cut.get(p.index)}
-        unreachable = set(agent.state.ring.names()) - reached - {agent.name}
-
-        def on_copy(copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
-            space = copy.window.space
-            self.payouts.copied(copy, hash_, rows)
-            if agent.certifying.pending[space].bans is agent.state.bans:
-                self._copy_problems += self._prizes.copied(agent, space, hash_, rows)
-
-        mover = Mover(agent, now_ms, source, tell, self._seen, unreachable, on_copy)
-        made = False
-        for _ in range(moves):
-            if not mover.move():
-                break
-            made = True
-        self._copy_problems += mover.problems
-        return made
+            return
+        reached = (p.agent for p in self._places if not p.gone and not cut.get(p.index))
+        peers = [peer for peer in reached if peer is not None and peer is not agent]
+        unreachable = {*agent.state.ring.names()} - {each.name for each in (agent, *peers)}
+        observers = partial(self._on_copy, agent), partial(self._on_freeze, agent)
+        around = Surroundings(now_ms, [peer.disk for peer in peers], unreachable, *observers)
+        for _ in agent.certifying.work(around, moves):
+            pass
 
     def override(self, agent: SimulatedAgent, event: Override, now_ms: int) -> None:
         """An operator begins the next version of a final, as the API lets one."""
@@ -145,13 +120,20 @@ class Finals:
         self._seen["override"] += 1
         self._seen["override of a final"] += final.in_force is not None
 
-    def _told(self, agent: SimulatedAgent, what: str, space: bytes, digest: bytes) -> None:
-        if what == "copied":
-            cells = self._copied.setdefault((space, digest), {})
-            for key, value in agent.disk.values().items():
-                if key[0] == space and value > cells.get(key, NOTHING):
-                    cells[key] = value
-            return
+    def _on_copy(
+        self, agent: SimulatedAgent, copy: CopyStandings, hash_: bytes, rows: list[FinalRow]
+    ) -> None:
+        space = copy.window.space
+        self.payouts.copied(copy, hash_, rows)
+        self._copy_problems += group_problems(agent, copy, rows, self._seen)
+        if copy.state.bans is agent.state.bans:
+            self._copy_problems += self._prizes.copied(agent, space, hash_, rows)
+        cells = self._copied.setdefault((space, hash_), {})
+        for key, value in agent.disk.values().items():
+            if key[0] == space and value > cells.get(key, NOTHING):
+                cells[key] = value
+
+    def _on_freeze(self, agent: SimulatedAgent, space: bytes, digest: bytes) -> None:
         final = final_in(agent.disk.snapshot(), space)
         required = frozenset(final.required(agent.state.ring.names()))
         self._required[digest[:DIGEST_BYTES], agent.name] = required
@@ -237,11 +219,10 @@ class Finals:
         """The sums that are followed are those that would be read."""
         certifying, state, problems = agent.certifying, agent.state, []
         for space in sorted(certifying.followed):
-            followed = certifying.pending[space].sum if space in certifying.pending else None
-            placed = state.catalog.placed(space)
-            if placed is None or followed is None or followed.lsn is None or not followed.usable:
-                continue
-            if not certifying.pending[space].has_sum(state, placed):
+            window, placed = certifying.certifier.pending.get(space), state.catalog.placed(space)
+            if not (
+                placed and window and (followed := window.sum) and window.has_sum(state, placed)
+            ):
                 continue
             fresh = summed(agent.disk.snapshot(), placed, state, lambda: None)
             if fresh.total != followed.total:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-from agent.boards.due_marks import DueMark
 from agent.boards.rules.base import Group
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
@@ -24,7 +23,7 @@ from agent.replica.entries import Write
 from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import SharedExpiry, look, passing_marks
+from agent.retention.due import look, passing_marks
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
@@ -36,18 +35,14 @@ COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
 ENTRY_KINDS = b"+-MLCKHFOPNQU"
 
 
-def keep(
-    agent: SimulatedAgent,
-    cells_max: int,
-    now_ms: int,
-    seen: Counter[str],
-    shared: SharedExpiry | None = None,
-) -> None:
-    """Do what is due at an agent. `shared` is what the other shards allow to expire."""
+def keep(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:
+    """Do what is due at an agent."""
     if not agent.takes_part:
         return
     agent.settle(now_ms)
-    due = due_marks(agent, now_ms, shared)
+    state, shared = agent.state, agent.certifying.certifier.expiry()
+    snapshot = agent.disk.snapshot()
+    due = look(snapshot, state, now_ms, (), promises=promises(state), shared=shared).due_marks
     for mark in due:
         seen[MARKED[mark.kind]] += 1
     operations: list[Operation] = [SetRetentionMarks(tuple(due))] if due else []
@@ -58,16 +53,8 @@ def keep(
     if operations:
         agent.run(operations, now_ms)
     _drop(agent, cells_max, now_ms, seen)
-    _erasures(agent, now_ms, seen)
-
-
-def due_marks(agent: SimulatedAgent, now_ms: int, shared: SharedExpiry | None) -> list[DueMark]:
-    """The marks that an agent may set now: one that is not complete promises nothing."""
-    state = agent.state
-    snapshot = agent.disk.snapshot()
-    return list(
-        look(snapshot, state, now_ms, (), promises=promises(state), shared=shared).due_marks
-    )
+    if agent.certifying.cutoff.erasures() is None:
+        _erasures(agent, now_ms, seen)
 
 
 def promises(state: State) -> bool:
@@ -83,7 +70,8 @@ def _drop(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]
         cells = agent.disk.cells
         agent.run([DeleteCells(tuple(passing_marks(snapshot, spaces))), DropSpaces(spaces)], now_ms)
         seen["cells dropped"] += max(0, cells - agent.disk.cells)
-    erased = agent.state.erased
+    erased = agent.certifying.cutoff.erasures()
+    erased = agent.state.erased if erased is None else erased
     if len(erased):
         keys = [row.key for _, row in agent.disk.rows() if erased.forbids(row)]
         if keys:

@@ -192,11 +192,11 @@ class World:
             keeping.contrary(agent, other, event, clocks, self.actors, self.seen)
             self.changed(event.other)
 
-    def certify(self, index: int, moves: int) -> bool:
-        """Let an agent make moves towards finals; whether it made any."""
+    def certify(self, index: int, moves: int) -> None:
+        """Let an agent's certifier make some moves."""
         place, places = self.places[index], range(len(self.places))
         cut = {other: self.cut(index, other) or self.cut(other, index) for other in places}
-        return self.finals.move(place, self.clock(index), moves, cut)
+        self.finals.move(place, self.clock(index), moves, cut)
 
     def _change(self, agent: SimulatedAgent, event: ev.Change, now_ms: int) -> None:
         operation: Operation

@@ -38,6 +38,7 @@ OMISSION_SEEDS_MAX = 60
 FAULT_SEEDS = (
     ("finals", 6),
     ("finals", 1),
+    ("finals", 16),
     ("finals", 20),
     ("finals", 44),
     ("finals", 140),

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from agent.finals import deadline, steps
-from cluster.simulator import certifying, simulate
+from agent.finals import certifier, deadline, steps
+from cluster.simulator import simulate
 
 pytestmark = pytest.mark.slow
 
-SEED = 22  # has split votes
+SEED = 99  # has split votes
 
 
 def test_split_votes_end_with_one_certificate():
@@ -24,7 +24,7 @@ def test_proposal_by_a_minority_is_noticed(monkeypatch):
         due = deadline.with_deadline(final, space, state, now_ms, others[:1])
         return replace(due, absent=others) if due.absent else due
 
-    monkeypatch.setattr(certifying, "with_deadline", without_the_others)
+    monkeypatch.setattr(certifier, "with_deadline", without_the_others)
     assert "proposes" in str(simulate(SEED, theme="deadlines").problems)
 
 

@@ -1,21 +1,28 @@
 """The simulator checks certified bands, groups and the feed, and detects faults in them."""
 
 from collections import Counter
+from dataclasses import replace
 from itertools import count
 
 import pytest
 
 from agent.boards.bands import Band
+from agent.boards.definition import Definition
 from agent.boards.final_rewards import Rewards
 from agent.boards.final_rows import standing_digest
 from agent.boards.finals import content_digest
+from agent.boards.groupings import Grouping
 from agent.boards.rules.base import Standing
 from agent.boards.score_encoding import ScoreEncoding
+from agent.boards.windows.spec import WindowSpec
 from agent.finals import feed_cursor, standings
 from agent.finals.changes import FinalChanges
 from agent.store.final_feed import feed_id
 from agent.store.final_index import Index
+from cluster.simulator import events as ev
 from cluster.simulator import payouts, simulate
+from cluster.simulator.report import play
+from cluster.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +32,6 @@ OPERATIONS = {
     "crash",
     "cursor used in another region",
     "feed item",
-    "feed item repeated",
     "partition",
     "revision in the feed",
 }
@@ -56,7 +62,6 @@ def local_id(space, version, calls=count()):  # noqa: B008
 FAULTS = {
     "percentage": (Band, "contains", percent_rounded_up, "has the rewards"),
     "group rank": (Index, "count_before", lambda _self, _group, number: number, "has the rewards"),
-    "foreign cursor": (feed_cursor, "number_of", resumed_by_number, "skipped"),
     "missed change": (FinalChanges, "_add", lambda *_: None, "skipped"),
     "ID without version": (payouts, "feed_id", lambda space, _: feed_id(space, 0), "skipped"),
     "local ID": (payouts, "feed_id", local_id, "another ID"),
@@ -68,6 +73,33 @@ def test_fault_is_detected(monkeypatch, fault):
     *patch, problem = FAULTS[fault]
     monkeypatch.setattr(*patch)
     assert any(problem in str(simulate(seed, theme="finals").problems) for seed in SEEDS)
+
+
+def read_feeds_of_both_sides():
+    """Each agent certifies another board alone, and one job alternates between them."""
+    at, later = ev.START_MS, ev.START_MS + 2 * ev.HOUR_MS
+    windows, names = (WindowSpec("hour", keep="2d"),), ("laps", "runs")
+    bands, groups = (Band("gold", top=1),), (Grouping("country"),)
+    board = Definition(rule="sum", windows=windows, bands=bands, groups=groups)
+    script = [ev.Change(at, 0, "define", name, board) for name in names]
+    script += [
+        ev.Exchange(at + 10 + n, n % 2, 1 - n % 2, (1,), (1,), 0, waits=False) for n in range(16)
+    ]
+    script += [ev.Writes(at + 200, n, ((ev.Figure(names[n], "ada", 1),),)) for n in range(2)]
+    for n, name in enumerate(names):
+        override = ev.Override(later, n, name, frozenset({1 - n}))
+        script += [ev.Keep(later, n), ev.Keep(later, n), override, ev.Certify(later, n, 40)]
+    script += [ev.ReadFeed(later + 1, place, None, 10, saves=True) for place in (0, 1, 0)]
+    settings = settings_of(0, 1, agents=2, theme="finals")
+    return play(replace(settings, loss=0.0, skews_ms=(0, 0), acquainted=True), script)
+
+
+def test_foreign_cursor_repeats_items_and_skipping_them_is_detected(monkeypatch):
+    world = read_feeds_of_both_sides()
+    assert not world.problems
+    assert world.seen["feed item repeated"]
+    monkeypatch.setattr(feed_cursor, "number_of", resumed_by_number)
+    assert "skipped" in str(read_feeds_of_both_sides().problems)
 
 
 def test_copy_without_groups_is_noticed(monkeypatch):

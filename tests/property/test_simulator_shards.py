@@ -6,21 +6,25 @@ from itertools import chain, count
 
 import pytest
 
+from agent.boards.bans import Bans
 from agent.boards.finals import Final
+from agent.finals import certifier
+from agent.finals.certifier import Certifier
 from agent.finals.drafting import merged_list
 from agent.finals.expiry import shared_expiry
+from agent.finals.steps import next_action
+from agent.retention.cutoff import Cutoff
 from agent.store import split
 from cluster.simulator import certifying, simulate
 from cluster.simulator.events import START_MS, ShardStep
 from cluster.simulator.report import play
 from cluster.simulator.script import settings_of
 from cluster.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
-from cluster.simulator.shards import region
 from cluster.simulator.shards.ring import ShardedRing
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (0, 3, 28)
+SEEDS = (0, 1, 3, 28)
 SITUATIONS = {
     "ban done",
     "came after a final",
@@ -88,6 +92,28 @@ ISOLATED_OVERRIDE = [
     step(67, "override", "c"),
     *work(68),
 ]
+
+
+def bans_everywhere(minute):
+    return [step(minute, "ban", name, f"cheat {minute} {name}") for name in REGIONS]
+
+
+# m1 is banned before the window closes. Each region then publishes digests that the others do not
+# receive yet: the first round of bans starts its cutoff, and the second comes after that cutoff.
+BANS_AROUND_CUTOFF = [
+    *WRITES,
+    step(2, "ban", "a", "m1"),
+    *work(3),
+    *(step(4, "detach", name, shards=(1,), minutes=57) for name in REGIONS),
+    *work(61),
+    *(step(61, "lag", name, shards=(0,), minutes=5) for name in REGIONS),
+    *work(62),
+    *bans_everywhere(65),  # the next cutoff is a multiple of 64 s, so it lasts for 48 s
+    *work(65),
+    *bans_everywhere(66),
+    *work(67),
+    *work(68),
+]
 SPLIT = [
     *WRITES,
     *work(61),
@@ -137,19 +163,21 @@ def test_revision_ends_a_conflict_although_a_concurrent_one_excludes_its_agent()
     assert world.seen["conflict ended by a revision"] == len(REGIONS)
 
 
-def without_unknown_shards(ring, name, others=ShardedRing.others):
+def without_unknown_shards(ring, name, others=ShardedRing.other_shards):
     return [node for node in others(ring, name) if node is not None]
 
 
-def unlimited_in_other_shards(agent, expiry_of=region.expiry_of):
-    expiry = expiry_of(agent)
-    return (
-        expiry._replace(limits=dict.fromkeys(expiry.limits, "~")) if agent.state.shard else expiry
-    )
+def unlimited_in_other_shards(self, expiry=Certifier.expiry):
+    shared = expiry(self)
+    return shared._replace(limits=dict.fromkeys(shared.limits, "~")) if self.granted else shared
 
 
 def without_other_windows(*arguments):
     return shared_expiry(*arguments)._replace(windows=())
+
+
+def drop_all_bans(self, _erased_names):
+    self._bans = Bans()
 
 
 def concatenated(copy, shards, *arguments):
@@ -158,17 +186,17 @@ def concatenated(copy, shards, *arguments):
 
 FAULTS = {
     "unknown shard is empty": (
-        (ShardedRing, "others", without_unknown_shards),
+        (ShardedRing, "other_shards", without_unknown_shards),
         SHARD_DOWN,
         "the score None",
     ),
     "shard expires on its own": (
-        (region, "expiry_of", unlimited_in_other_shards),
+        (Certifier, "expiry", unlimited_in_other_shards),
         DETACHED_BEYOND_KEEP,
         "expires before shard 0",
     ),
     "shard 0 expires what it has no cells of": (
-        (region, "shared_expiry", without_other_windows),
+        (certifier, "shared_expiry", without_other_windows),
         DETACHED_BEYOND_KEEP,
         "expires before all regions have certified",
     ),
@@ -176,6 +204,11 @@ FAULTS = {
         (Final, "known", None),
         ISOLATED_OVERRIDE,
         "replaces a list that it did not know",
+    ),
+    "cutoff drops the bans of members that were not erased": (
+        (Cutoff, "_drop_bans", drop_all_bans),
+        BANS_AROUND_CUTOFF,
+        "gives m1 the score 2, not None",
     ),
     "shards are not merged": ((certifying, "merged_list", concatenated), WRITES, "is ranked"),
 }
@@ -187,6 +220,21 @@ def test_fault_is_detected(monkeypatch, fault):
     assert not run(script).problems
     monkeypatch.setattr(*patch)
     assert problem in str(run(script).problems)
+
+
+def test_standings_are_copied_as_of_the_cutoff():
+    world = run(BANS_AROUND_CUTOFF)
+    assert not world.problems
+    assert world.seen["copied as of a cutoff"]
+
+
+def test_digest_despite_unconfirmed_clock_or_conversion_is_detected(monkeypatch):
+    def always_publishing(*arguments, **options):
+        return next_action(*arguments, **options | {"promises": True})
+
+    monkeypatch.setattr(certifier, "next_action", always_publishing)
+    reports = (simulate(seed, theme="shards") for seed in SEEDS)
+    assert any("published a digest while" in str(report.problems) for report in reports)
 
 
 def test_split_of_real_files_keeps_every_version(monkeypatch):

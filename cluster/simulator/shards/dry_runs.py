@@ -21,7 +21,7 @@ def dry_run(shards: Sequence[SimulatedAgent], space: bytes, base: bytes) -> Comp
     placed = state.catalog.placed(space)
     assert placed is not None
     expired = dict(expired_bans_in(snapshot, placed, final_in(snapshot, space), unpaced))
-    members = [sorted_shard(shard, space).members for shard in shards]
+    members = [sorted_shard(shard.disk, placed, shard.state)[1] for shard in shards]
     with lists.opened(base) as reader:
         draft = draft_of(placed, state, reader, current_rules=False)
         return previewed(draft, expired, members, unpaced).compared

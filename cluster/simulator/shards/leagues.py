@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Coroutine, Generator, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import cycle
 from random import Random
-from types import coroutine
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -30,6 +29,7 @@ from agent.store.reads import Snapshot
 from cluster.expected_leagues import ExpectedLeague, Seated, expected_moves, overfull_divisions
 from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.certifying import Task, pause, resume
 from cluster.simulator.events import ShardStep
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.script import Settings
@@ -50,11 +50,6 @@ Result = TypeVar("Result")
 PAGE_ROWS = 3
 
 
-@coroutine
-def _pause() -> Generator[None]:
-    yield
-
-
 class _Process:
     """The product's keeper in a simulated process. It can be interrupted at every commit."""
 
@@ -63,7 +58,7 @@ class _Process:
         self._ring, self._node, self.agent, self._seen = ring, node, node.agent, seen
         self.shard, self.shards = node.shard, len(ring.regions[node.region])
         self._keeper, self._surveyed = Keeper(self, PAGE_ROWS), list[object]()
-        self._turn: Coroutine[Any, Any, None] | None = None
+        self._turn: Task | None = None
         self.agent.certifying.listeners.append(self._keeper.committed)
 
     def work(self, steps: int) -> None:
@@ -71,15 +66,14 @@ class _Process:
         with suppress(Unavailable):
             if self.shard and (surveyed := self._survey()) != self._surveyed:
                 self._surveyed, self._keeper.is_due = surveyed, True
-        turn, self._turn = self._turn or self._keeper.turn(), None
-        with suppress(StopIteration, TallyringError):
-            for _ in range(steps):
-                turn.send(None)
-            self._turn = turn
+        for _ in range(steps):
+            self._turn = resume(self._turn or self._keeper.turn())
+            if self._turn is None:
+                return
 
     def _survey(self) -> list[object]:
         first = self._first()
-        return [*sorted(first.certifying.pending), first.certifying.changes.revision]
+        return [*sorted(first.certifying.certifier.pending), first.certifying.changes.revision]
 
     def _first(self) -> SimulatedAgent:
         first = self._ring.regions[self._node.region][0].agent
@@ -107,7 +101,7 @@ class _Process:
         return function(self.agent.disk.snapshot())
 
     async def submit(self, operation: Operation) -> None:
-        await _pause()
+        await pause()
         if isinstance(operation, SeatMembers):
             space = operation.league.counted.space_of(operation.window)
             for member in operation.members:
@@ -119,7 +113,7 @@ class _Process:
             raise answer
 
     async def rest(self) -> None:
-        await _pause()
+        await pause()
 
     async def decisions(self, prefix: bytes, after: bytes) -> list[Decision]:
         disk = self._first().disk

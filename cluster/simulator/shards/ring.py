@@ -8,13 +8,16 @@ from dataclasses import dataclass
 from random import Random
 
 from agent.crdt import incarnation
+from agent.crdt.slot import Kind
+from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
 from agent.replica import exchange
 from agent.replica.exchange import ChunkLimits
-from agent.replica.received import Merge
+from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.shards import name_of_shard
 from agent.store.identity import Identity
 from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.certifying import Shard
 from cluster.simulator.disk import Disk
 from cluster.simulator.events import START_MS, ShardStep
 from cluster.simulator.faults import MakeDisk
@@ -22,6 +25,7 @@ from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import MINUTE_MS, REGIONS, SHARDS_MAX, Layout
 
 RING = "sim"
+POLICY_SPACES = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE)
 
 
 @dataclass(slots=True, eq=False)
@@ -164,10 +168,14 @@ class ShardedRing:
         reached = {node.name, *(peer.name for peer in self.peers(node))}
         return {*node.disk.state().ring.names()} - reached
 
-    def others(self, region: str) -> list[Node | None]:
+    def other_shards(self, region: str) -> list[Shard | None]:
         """The shards after shard 0; None for each that shard 0 cannot call."""
-        nodes = self.regions[region][1:]
-        return [None if node.agent is None or self.has("detach", node) else node for node in nodes]
+        return [
+            (node.agent.certifying, self.unreachable(node))
+            if node.agent and not self.has("detach", node)
+            else None
+            for node in self.regions[region][1:]
+        ]
 
     def pull(self, node: Node, peer: Node, limits: ChunkLimits) -> None:
         """Let a node read the next chunk of a peer's log."""
@@ -187,3 +195,19 @@ class ShardedRing:
         agent.heads.add(peer.name)
         if agent.state.has_caught_up(agent.heads, founds_ring=False):
             agent.run([CaughtUp()], self.now_ms)
+
+    def copy_policy(self, node: Node) -> None:
+        """Let a shard copy the definitions, bans and erasures of its shard 0."""
+        first, agent = self.regions[node.region][0], node.agent
+        if first.agent is None or agent is None or self.has("detach", node):
+            return
+        erased = agent.state.erased
+        rows = tuple(
+            row
+            for _, row in first.disk.rows()
+            if row.space in POLICY_SPACES and row.slot[0] != Kind.ACK
+            if node.disk.value(row.key) != row.value
+            if not (row.slot[0] == Kind.ERASURE and row.major > 1 and erased.has(row.member))
+        )
+        if rows:
+            agent.run([Import(rows)], self.now_ms)

@@ -13,6 +13,7 @@ from agent.boards.definition import check
 from agent.boards.rules.base import Group
 from agent.entry import Entry
 from agent.finals.parts import stranded
+from agent.finals.shard_calls import PartQuery
 from agent.finals.standings import differences
 from agent.finals.steps import closed_windows
 from agent.replica.board_changes import Define
@@ -26,12 +27,11 @@ from agent.store.final_list import unpaced
 from agent.store.finals import final_in
 from cluster.simulator import final_rows, keeping, lists, plain
 from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.certifying import Mover
+from cluster.simulator.certifying import Surroundings
 from cluster.simulator.events import HOUR_MS, Event, ShardStep, told
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import BOARD, FAULTS, REGIONS, layout_of
-from cluster.simulator.shards import region
 from cluster.simulator.shards.dry_runs import dry_run, dry_run_problems
 from cluster.simulator.shards.judge import Judge, end_ms
 from cluster.simulator.shards.oracle import Oracle, Result
@@ -166,9 +166,10 @@ class ShardedWorld:
     def _begin_version(
         self, agent: SimulatedAgent, region_name: str, space: bytes, without: set[str]
     ) -> None:
-        parts = region.parts_of(self._ring, region_name, space)
-        if parts is None:
+        shards = self._ring.other_shards(region_name)
+        if None in shards:
             return
+        parts = [shard.part(cut, PartQuery(space)) for shard, cut in filter(None, shards)]
         without = without | stranded(agent.state.ring, parts, without)
         final = final_in(agent.disk.snapshot(), space)
         version = 1 + max([final.version, *(number for number, _ in final.certificates)])
@@ -197,43 +198,32 @@ class ShardedWorld:
         for peer in ring.peers(node):
             rows_max = ALL_CELLS if r is None else r.choice((1, 3, ALL_CELLS, ALL_CELLS))
             yield partial(ring.pull, node, peer, ChunkLimits(rows_max=rows_max))
+        if r is None:
+            yield agent.certifying.wait_out_cutoff
         yield partial(self._keep, node, agent)
         if node.shard:
-            yield partial(region.copy_policy, ring, node)
-            return
-        if agent.state.shard is not None:
-            yield partial(region.survey, ring, node.region, agent, self.seen)
-            yield partial(region.query, ring, node.region, agent, self.seen)
+            yield partial(ring.copy_policy, node)
+        elif agent.state.shard is not None:
+            yield lambda: agent.certifying.run_survey(self._around(node))
         yield partial(self._certify, node, agent, MOVES_MAX if r is None else r.choice((1, 4, 12)))
 
     def _keep(self, node: Node, agent: SimulatedAgent) -> None:
         """Run the collector if its input has changed; doing so in every round is slow."""
-        now_ms, shared = self._ring.now_ms, region.expiry_of(agent)
-        inputs = agent, agent.state.lsn, agent.state.caught_up, shared, now_ms // KEEP_EVERY_MS
+        now_ms, shared = self._ring.now_ms, agent.certifying.certifier.expiry()
+        limits = shared, agent.certifying.cutoff.erasures() is None
+        inputs = agent, agent.state.lsn, agent.state.caught_up, limits, now_ms // KEEP_EVERY_MS
         if self._kept.get(node) != inputs:
             self._kept[node] = inputs
-            keeping.keep(agent, ALL_CELLS, now_ms, self.seen, shared)
+            keeping.keep(agent, ALL_CELLS, now_ms, self.seen)
+
+    def _around(self, node: Node) -> Surroundings:
+        ring = self._ring
+        peers = [peer.disk for peer in ring.peers(node)]
+        around = Surroundings(ring.now_ms, peers, ring.unreachable(node), self._judge.copied)
+        return around._replace(shards=ring.other_shards(node.region))
 
     def _certify(self, node: Node, agent: SimulatedAgent, moves: int) -> None:
-        ring = self._ring
-
-        def source(space: bytes, hash_: bytes, number: int) -> bytes | None:
-            databases = (peer.disk.list_of(space, hash_) for peer in ring.peers(node))
-            return next((lists.chunks_of(each)[number] for each in databases if each), None)
-
-        mover = Mover(
-            agent,
-            ring.now_ms,
-            source,
-            lambda *_: None,
-            self.seen,
-            ring.unreachable(node),
-            self._judge.copied,
-            [other.agent if other else None for other in ring.others(node.region)],
-        )
-        for _ in range(moves):
-            if not mover.move():
-                break
+        for _ in agent.certifying.work(self._around(node), moves):
             self._check(node)
 
     # --- the end ---------------------------------------------------------------------------
