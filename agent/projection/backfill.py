@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 
@@ -15,7 +16,6 @@ from agent.boards.catalog import BoardWindow
 from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
 from agent.projection.parts import Parts
-from agent.projection.projected import Projected
 from agent.projection.sliding import SlidingScan
 from agent.projection.window import Filling, Included, MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
@@ -75,7 +75,11 @@ class Backfill:
                 await self._swap([each for each in rebuild_queue.fillings() if each.ready])
                 break
             try:
-                is_complete = await self._go_on(filling)
+                if not filling.scanned:
+                    await self._scan(filling)
+                elif filling.strings_cursor is not None:
+                    await self._drop_strings(filling, filling.strings_cursor)
+                is_complete = await self._swap_complete([filling])
             except OutOfMemoryError:
                 await self._leave_out(filling)
                 break
@@ -94,38 +98,19 @@ class Backfill:
             return 0
         windows = [(each.placed, self._window_of(each).has_details) for each in fillings]
         chunks = await self._parts.read(_first_chunks, windows=windows)
-        change, added, pairs = Change(), list[Filling](), list[bytes]()
-        for filling, (chunk, _) in zip(fillings, chunks, strict=False):
-            if not change.full:
-                self._add(filling, chunk.scores_and_members, chunk.indexed, chunk.counters, change)
-                pairs += self._stored(filling, chunk.scores_and_members, chunk.indexed)
-                added.append(filling)
         try:
-            if change:
-                await self._parts.memory.require_room(pairs)
-                await self._writer.write(change)
+            written = await self._write([*zip(fillings, chunks, strict=False)])
         except OutOfMemoryError:
             return 0  # filling them one by one finds those that have no room
-        for filling, (chunk, is_whole) in zip(added, chunks, strict=False):
-            self._written(filling, chunk.scores_and_members, chunk.indexed)
-            self._counts.clamped += chunk.clamped
-            filling.after = chunk.last or b""
-            if is_whole:
-                filling.end_scan()
-        if not self._writer.holding and (complete := [*filter(self._is_complete, added)]):
-            await self._swap(complete)
-        return len(added)
+        await self._swap_complete(written)
+        return len(written)
 
-    async def _go_on(self, filling: Filling) -> bool:
-        """Fill the next part of a window; returns whether the window is complete."""
-        if not filling.scanned:
-            await self._scan(filling)
-        elif filling.strings_cursor is not None:
-            await self._drop_strings(filling, filling.strings_cursor)
-        is_complete = self._is_complete(filling)
-        if is_complete and not self._writer.holding:
-            await self._swap([filling])
-        return is_complete
+    async def _swap_complete(self, fillings: list[Filling]) -> bool:
+        """Returns whether any is complete. A rebuild of everything swaps them later, together."""
+        complete = [*filter(self._is_complete, fillings)]
+        if complete and not self._writer.holding:
+            await self._swap(complete)
+        return bool(complete)
 
     def _is_complete(self, filling: Filling) -> bool:
         too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
@@ -200,51 +185,48 @@ class Backfill:
         return await self._parts.readers.read(read)
 
     async def _put(self, filling: Filling, chunk: Members) -> None:
-        assert chunk.last is not None
-        pairs, size = chunk.scores_and_members, 2 * FILL_MEMBERS_MAX
-        strings = chunk.counters
+        """Write a chunk in changes of at most FILL_MEMBERS_MAX."""
+        pairs, strings, size = chunk.scores_and_members, chunk.counters, 2 * FILL_MEMBERS_MAX
         for start in range(0, max(len(pairs), len(strings), 2 * len(chunk.indexed)), size):
-            part = pairs[start : start + size]
-            indexed = chunk.indexed[start // 2 : (start + size) // 2]
-            if not filling.in_place or self._parts.memory.evicts:
-                await self._parts.memory.require_room(self._stored(filling, part, indexed))
-            change = Change()
-            self._add(filling, part, indexed, strings[start : start + size], change)
-            await self._writer.write(change)
-            self._written(filling, part, indexed)
+            end = start + size
+            indexed = chunk.indexed[start // 2 : end // 2]
+            part = Members(pairs[start:end], strings[start:end], filling.after, indexed=indexed)
+            await self._write([(filling, part)])
         self._counts.clamped += chunk.clamped
-        filling.after = chunk.last
+        filling.after = chunk.last or b""
 
-    def _add(
-        self,
-        filling: Filling,
-        pairs: list[bytes],
-        indexed: Sequence[Projected],
-        strings: list[bytes],
-        change: Change,
-    ) -> None:
-        """Add the steps that write members to a window's new key; see `Members` for the parts."""
-        window = self._window_of(filling)
-        self.windows.index(window, filling.key, indexed, change)
-        if pairs:
-            self.windows.set_scores(window, filling.key, pairs, change)
-        for name, value in zip(strings[::2], strings[1::2], strict=True):
-            if not self.windows.policy.erased.closed(name):
-                change.put(self._writer.client.keys.counter(name), value)
-
-    def _stored(
-        self, filling: Filling, pairs: list[bytes], indexed: Sequence[Projected]
-    ) -> list[bytes]:
-        """About what Redis stores of members: once more for each grouping, and their details."""
-        stored = pairs * (1 + len(filling.placed.definition.groups or ()))
-        if self._window_of(filling).has_details:
-            stored += (part for row in indexed for part in (row.data, row.member))
-        return stored
-
-    def _written(self, filling: Filling, pairs: list[bytes], indexed: Sequence[Projected]) -> None:
-        filling.filled = filling.filled or bool(pairs or indexed)
-        filling.members += len(pairs) // 2
-        self._counts.refilled += len(pairs) // 2
+    async def _write(self, parts: Sequence[tuple[Filling, Members]]) -> list[Filling]:
+        """Write members to their windows' new keys; returns the windows that fit in one change."""
+        change, stored, memory = Change(), list[bytes](), self._parts.memory
+        added = list[tuple[Filling, Members]]()
+        for filling, part in parts:
+            if change.full:
+                break
+            added.append((filling, part))
+            window, pairs = self._window_of(filling), part.scores_and_members
+            self.windows.index(window, filling.key, part.indexed, change)
+            if pairs:
+                self.windows.set_scores(window, filling.key, pairs, change)
+            for name, value in zip(part.counters[::2], part.counters[1::2], strict=True):
+                if not self.windows.policy.erased.closed(name):
+                    change.put(self._writer.client.keys.counter(name), value)
+            # Redis stores members once more for each grouping, and their details.
+            stored += pairs * (1 + len(filling.placed.definition.groups or ()))
+            if window.has_details:
+                stored += (each for row in part.indexed for each in (row.data, row.member))
+        if change:
+            if memory.evicts or not all(filling.in_place for filling, _ in added):
+                await memory.require_room(stored)
+            await self._writer.write(change)
+        for filling, part in added:
+            filling.filled = filling.filled or bool(part.scores_and_members or part.indexed)
+            filling.members += len(part.scores_and_members) // 2
+            filling.after = part.last or filling.after
+            if part.last is None:
+                filling.end_scan()
+            self._counts.refilled += len(part.scores_and_members) // 2
+            self._counts.clamped += part.clamped
+        return [filling for filling, _ in added]
 
     async def _drop_strings(self, filling: Filling, cursor: int) -> None:
         """Delete strings of counters that belong to an old generation."""
@@ -350,14 +332,14 @@ def _counts_of(snapshot: SqliteSnapshot, placed: list[BoardWindow]) -> list[int]
 
 def _first_chunks(
     snapshot: SqliteSnapshot, windows: list[tuple[BoardWindow, bool]]
-) -> list[tuple[Members, bool]]:
-    """The first members of the first windows, up to FILL_MEMBERS_MAX, and whether they are all."""
-    chunks, members = list[tuple[Members, bool]](), 0
+) -> list[Members]:
+    """The first members of the first windows, up to FILL_MEMBERS_MAX. `last` is None if all."""
+    chunks, members = list[Members](), 0
     for each, details in windows:
         cells_max = min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX)
         chunk = read_members(snapshot, each, b"", cells_max, details=details)
         is_whole = chunk.last is None or read_members(snapshot, each, chunk.last, 1).last is None
-        chunks.append((chunk, is_whole))
+        chunks.append(replace(chunk, last=None) if is_whole else chunk)
         members += max(len(chunk.scores_and_members) // 2, len(chunk.indexed))
         if members >= FILL_MEMBERS_MAX:
             break

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -162,6 +162,13 @@ class RankClient:
             if first not in self._siblings:
                 self._siblings[first] = self._new_sibling(shard=first)
         return [(self._siblings[group[0]], group) for group in groups.values()]
+
+    async def fan_out(
+        self, shards: Sequence[int], call: Callable[[RankClient, list[int]], Awaitable[None]]
+    ) -> None:
+        """Make one concurrent call per server, with its client and its shards."""
+        calls = [call(*node) for node in await self.by_node(shards)]
+        await (calls[0] if len(calls) == 1 else asyncio.gather(*calls))
 
     async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
         """Send commands with one round trip per PIPELINE_MAX."""

@@ -6,7 +6,6 @@ ask the member's shard. See docs/reference/redis.md for the format.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 
 from agent.boards.catalog import BoardWindow
@@ -60,6 +59,5 @@ async def fetch_details(
         for shard, values in zip(shards, replies, strict=True):
             standings.update(zip(members[shard], map(_unpack, values), strict=True))
 
-    nodes = await client.by_node([*members])
-    await (fetch(*nodes[0]) if len(nodes) == 1 else asyncio.gather(*(fetch(*n) for n in nodes)))
+    await client.fan_out([*members], fetch)
     return standings

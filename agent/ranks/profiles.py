@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
@@ -69,8 +68,7 @@ async def fetch_profiles(
             results = await READ_PROFILES.call_many(node, [calls[shard] for shard in shards])
             replies.update(zip(shards, results, strict=True))
 
-    nodes = await client.by_node([*calls])
-    await (fetch(*nodes[0]) if len(nodes) == 1 else asyncio.gather(*(fetch(*n) for n in nodes)))
+    await client.fan_out([*calls], fetch)
     fetched: dict[int, Fetched] = {}
     for shard, reply in replies.items():
         try:

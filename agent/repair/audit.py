@@ -32,10 +32,11 @@ from agent.projection.projector import Projector
 from agent.ranks.client import RankClient
 from agent.repair.cell_repair import cell_name
 from agent.repair.cell_scrubber import CellScrubber, Walk
+from agent.repair.comparer import Comparison, Reason
 from agent.repair.page_compare import Findings, Pair
 from agent.repair.profile_compare import ProfileComparer
 from agent.repair.recount import Recount
-from agent.repair.redis_compare import Comparison, Reason, WindowComparer
+from agent.repair.redis_compare import WindowComparer
 from agent.replica.membership import Ring
 from agent.store.profiles import has_profiles
 

@@ -1,22 +1,12 @@
-"""Comparison of one window in SQLite with its keys in Redis, while both keep changing.
+"""Compares one window in SQLite with its keys in Redis, for the audit and the Redis scrubber.
 
-The audit and the Redis scrubber use it. All members of SQLite are compared, then those members of
-Redis that SQLite does not know.
-
-One difference proves nothing: the change may still be on its way to Redis. So a member that differs
-is read again once the watermark has passed the state it was compared with. It is reported when two
-looks in a row find the same difference, and SQLite did not change during them.
-
-Only the agent that projects can compare, because the watermark speaks of its log. The members of
-windows that are computed on a timer are not compared: those windows lag by design.
+The members of windows that are computed on a timer are not compared: those windows lag by design.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
-from enum import StrEnum
 from random import Random
 from typing import NamedTuple
 
@@ -38,38 +28,21 @@ from agent.ranks.keys import (
     AS_OF,
     MOVING_FIELDS,
     TENURE,
-    Watermark,
     fits,
     is_wide,
     meta_of,
     texts,
     watermark_in,
 )
+from agent.repair.comparer import LOOKS_MAX, POLL_S, Comparer, Comparison, Expected, Reason
 from agent.repair.group_compare import STRAYS_PAGE, count_strays, expected_groups, indexed_groups
-from agent.store.pace import Pace
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 TOP, SAMPLE = 100, 1_000  # the best and the random members of a sample
 PAGE = 200  # members compared in one step
-DIFFERENCES_MAX = 100  # listed; all are counted
-LOOKS_MAX = 5  # at a member that differs
-SETTLE_S = 10.0  # for the watermark to pass the state that was compared
-POLL_S = 0.02
 UNFLUSHED_MAX = 5_000  # members that are counted one by one, competing with writes for the GIL
 NO_KEY, NO_EXPIRY = -2, -1  # answers of PTTL
-
-
-class Reason(StrEnum):
-    """Why something was not compared."""
-
-    NONE = ""
-    COMPUTED = "computed"  # on a timer: it lags by design
-    ELSEWHERE = "elsewhere"  # another agent fills Redis, and compares it
-    CHANGING = "changing"  # some members changed at every look; each change rewrites them
-    FILLING = "filling"  # the window is being filled
-    BEHIND = "behind"  # Redis did not catch up in time
-    UNREACHABLE = "unreachable"  # a peer, or Redis
 
 
 class RankEntry(NamedTuple):
@@ -96,54 +69,10 @@ class RankEntry(NamedTuple):
 MISSING = RankEntry(None, None)
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
-    """A member whose entry in Redis differs from SQLite's; both in words."""
+class WindowComparer(Comparer[RankEntry]):
+    """Compares a window of a board in use, reading `page` cells or members at a time."""
 
-    member: bytes
-    in_sqlite: str
-    in_redis: str
-
-    def __str__(self) -> str:
-        """One line for an operator."""
-        name = self.member.decode(errors="backslashreplace")
-        return f"{name}: SQLite has {self.in_sqlite}, Redis has {self.in_redis}"
-
-
-@dataclass(slots=True)
-class Comparison:
-    """The result of comparing one window.
-
-    members: how many were compared.
-    differences: the first DIFFERENCES_MAX of `count`.
-    unsettled: members that changed at every look, or whose change never reached Redis (`behind`).
-    reason, skipped: why nothing was compared, as a code and in words; empty if it was.
-    sizes: members in SQLite and in Redis, where these numbers differ.
-    needs_refill: the group index differs, which rewriting single members does not repair.
-    """
-
-    members: int = 0
-    count: int = 0
-    differences: list[Difference] = field(default_factory=list)
-    unsettled: int = 0
-    behind: bool = False
-    skipped: str = ""
-    reason: Reason = Reason.NONE
-    sizes: tuple[int, int] | None = None
-    needs_refill: bool = False
-
-
-class WindowComparer:
-    """Compares one window of a board in use; changes nothing.
-
-    All methods raise redis.exceptions.RedisError or OSError where Redis does not answer, and
-    StoreError where the file can't be read.
-
-    Args:
-        log: this agent's.
-        page: how many cells, or members of Redis, are read at a time.
-        rest_s: the shortest rest after each page.
-    """
+    missing = MISSING
 
     def __init__(
         self,
@@ -155,46 +84,28 @@ class WindowComparer:
         page: int = PAGE,
         rest_s: float = 0.0,
     ) -> None:
-        self._readers = readers
-        self._client = client
-        self._placed = placed
-        self._page = page
-        self._rest_s = rest_s
-        self._pace = Pace()
-        self._log = log
-        self._board = placed.board.name
+        super().__init__(readers, client, log, rest_s=rest_s)
+        self._placed, self._page, self._board = placed, page, placed.board.name
         self._key = client.keys.board(self._board, placed.window.id)
 
-    async def compare_all(self) -> Comparison:
-        """Compare every member."""
-        result = await self._begin()
-        if result.reason:
-            return result
-        after: bytes | None = b""
-        while after is not None:
-            members, after = await self._members_after(after, self._page)
-            await self._compare(members, result)
-            result.members += len(members)
-            await self._pace.rest(self._rest_s)
-        cursor = -1
-        while cursor != 0:
-            cursor, members = await self._scan_redis(max(cursor, 0))
-            await self._compare(members, result, unknown_only=True)
-            await self._pace.rest(self._rest_s)
+    async def _compare_all(self, result: Comparison) -> None:
+        await super()._compare_all(result)
         start = 0
         while await self._check_strays(start, result) > start + STRAYS_PAGE:
             start += STRAYS_PAGE
             await self._pace.rest(self._rest_s)
-        return await self._end(result)
 
     async def compare_sample(self, random: Random) -> Comparison:
-        """Compare the best members, some random ones, and the sizes of both sides.
-
-        Where the sizes differ, every member is compared.
-        """
-        result = await self._begin()
-        if result.reason:
+        """Compare the best and some random members; all of them if the sizes differ."""
+        result = await super().compare_sample(random)
+        sizes = None if result.reason else await self._sizes()
+        if sizes is None or sizes[0] == sizes[1] or sizes[0] >= TOTAL_MEMBERS_MAX:
             return result
+        result = await self.compare_all()
+        result.sizes = sizes
+        return result
+
+    async def _compare_sample(self, random: Random, result: Comparison) -> None:
         order = () if self._placed.encoding.low else ("REV",)
         best = await self._client.command("ZRANGE", self._key, 0, TOP - 1, *order)
         in_redis = await self._client.command("ZRANDMEMBER", self._key, SAMPLE // 2)
@@ -206,13 +117,6 @@ class WindowComparer:
             await self._compare(members[first : first + self._page], result)
         await self._check_strays(random.getrandbits(32), result)
         result.members = len(members)
-        result = await self._end(result)
-        sizes = None if result.reason else await self._sizes()
-        if sizes is None or sizes[0] == sizes[1] or sizes[0] >= TOTAL_MEMBERS_MAX:
-            return result
-        result = await self.compare_all()
-        result.sizes = sizes
-        return result
 
     async def _check_strays(self, start: int, result: Comparison) -> int:
         """Report the stray elements of one page of the group index; returns the index's size."""
@@ -221,33 +125,14 @@ class WindowComparer:
         strays, size = await count_strays(self._client, self._key, start)
         if strays:
             stray = RankEntry(None, None, f"{strays} stray elements")
-            self._report(b"(group index)", (MISSING, stray), result)
+            self._report(b"(group index)", MISSING, stray, result)
         return size
 
-    async def differ(self, members: Sequence[bytes]) -> bool:
-        """Whether any of these members differs."""
-        result = Comparison()
-        await self._compare(members, result)
-        return result.count > 0
-
-    async def _begin(self) -> Comparison:
-        reason, skipped = await self._why_not()
-        return Comparison(reason=reason, skipped=skipped)
-
-    async def _end(self, result: Comparison) -> Comparison:
-        """The result; without differences where the window began to be filled meanwhile."""
-        end = await self._begin()
-        return end if end.reason else result
-
-    async def _why_not(self) -> tuple[Reason, str]:
-        """Why this window can't be compared now, as a code and in words; empty if it can."""
+    async def _why_not(self) -> tuple[Reason, str] | None:
         if self._placed.computed:
             return Reason.COMPUTED, "periodically computed windows are not compared"
-        keys = [
-            self._client.keys.watermark,
-            self._client.keys.meta(self._board, self._placed.window.id),
-        ]
-        fields, meta_fields = await self._client.hashes(keys)
+        meta_key = self._client.keys.meta(self._board, self._placed.window.id)
+        fields, meta_fields = await self._client.hashes([self._client.keys.watermark, meta_key])
         watermark = watermark_in(fields)
         if watermark is None:
             return Reason.FILLING, "Redis is being rebuilt"
@@ -258,58 +143,16 @@ class WindowComparer:
             return Reason.FILLING, "the window is being rebuilt, or is empty and not open"
         if meta.get(TENURE, "") != watermark.tenure or not fits(meta, self._placed):
             return Reason.FILLING, "the window is being rebuilt"
-        return Reason.NONE, ""
+        return None
 
-    async def _compare(
-        self, members: Collection[bytes], result: Comparison, *, unknown_only: bool = False
-    ) -> None:
-        """Compare members, and add those that differ to the result.
-
-        Args:
-            unknown_only: compare only members that SQLite does not know.
-        """
-        # Each member that may differ, with the (expected, found) of the last look if it was stable.
-        left: dict[bytes, tuple[RankEntry, RankEntry] | None] = dict.fromkeys(members)
-        for look in range(LOOKS_MAX):
-            in_sqlite, lsn = await self._read_sqlite(left)
-            if look and not await self._projected(lsn):
-                result.behind = True
-                break
-            in_redis = await self._read_redis(left)
-            differing = [
-                name
-                for name in left
-                if in_redis[name] != in_sqlite[name]
-                and not (unknown_only and in_sqlite[name] != MISSING)
-            ]
-            if not differing:
-                return
-            after, _ = await self._read_sqlite(differing)
-            again: dict[bytes, tuple[RankEntry, RankEntry] | None] = {}
-            for name in differing:
-                pair = (in_sqlite[name], in_redis[name])
-                stable = look > 0 and in_sqlite[name] == after[name]
-                if in_redis[name] == after[name]:
-                    continue
-                if stable and pair == left[name]:
-                    self._report(name, pair, result)
-                else:
-                    again[name] = pair if stable else None
-            left = again
-        result.unsettled += len(left)
-
-    def _report(self, member: bytes, pair: tuple[RankEntry, RankEntry], result: Comparison) -> None:
-        result.count += 1
-        result.needs_refill |= pair[0].groups != pair[1].groups
-        if len(result.differences) < DIFFERENCES_MAX:
-            words = [entry.words(self._placed.encoding) for entry in pair]
-            result.differences.append(Difference(member, *words))
+    def _report(self, name: bytes, stored: RankEntry, found: RankEntry, result: Comparison) -> None:
+        result.add(name, stored.words(self._placed.encoding), found.words(self._placed.encoding))
+        result.needs_refill |= stored.groups != found.groups
 
     # --- SQLite ----------------------------------------------------------------------------
 
-    async def _members_after(self, after: bytes, page: int) -> tuple[list[bytes], bytes | None]:
-        """The next members, and the one to go on after; None at the end."""
-        placed = self._placed
+    async def _members_after(self, after: bytes, page: int = 0) -> tuple[list[bytes], bytes | None]:
+        placed, page = self._placed, page or self._page
         scanned = await self._readers.read(
             lambda snapshot: read_members(snapshot, placed, after, page)
         )
@@ -317,12 +160,12 @@ class WindowComparer:
         names += tuple(each.member for each in scanned.indexed)
         return [*dict.fromkeys(names)], scanned.last
 
-    async def _read_sqlite(self, members: Collection[bytes]) -> tuple[dict[bytes, RankEntry], int]:
-        """The expected entries of members, and the lsn of that state."""
+    async def _read_sqlite(self, members: Collection[bytes]) -> Expected[RankEntry]:
         placed, names = self._placed, list(members)
-        return await self._readers.read(
+        entries, lsn = await self._readers.read(
             lambda snapshot: (_expected(snapshot, placed, names), snapshot.newest_lsn)
         )
+        return entries, entries, lsn
 
     async def _count_sqlite(self, lsn: int) -> int | None:
         """How many members the set should have at an lsn; None if the window is too busy."""
@@ -338,12 +181,10 @@ class WindowComparer:
     # --- Redis -----------------------------------------------------------------------------
 
     async def _scan_redis(self, cursor: int) -> tuple[int, list[bytes]]:
-        """The next cursor (0 at the end), and the members of one step."""
         answer = await self._client.command("ZSCAN", self._key, cursor, "COUNT", self._page)
         return int(answer[0]), [member for member, _ in answer[1]]
 
     async def _read_redis(self, members: Collection[bytes]) -> dict[bytes, RankEntry]:
-        """The entries of members in Redis."""
         if not members:
             return {}
         scores = await self._client.command("ZMSCORE", self._key, *members)
@@ -366,22 +207,6 @@ class WindowComparer:
             )
             for name, score, text, groups in zip(members, scores, strings, indexed, strict=True)
         }
-
-    async def _watermark(self) -> Watermark | None:
-        """The watermark, if it is of this agent's log."""
-        (fields,) = await self._client.hashes([self._client.keys.watermark])
-        watermark = watermark_in(fields)
-        return watermark if watermark is not None and watermark.claim.log == self._log else None
-
-    async def _projected(self, lsn: int) -> bool:
-        """Wait until Redis includes this agent's log up to `lsn`; returns whether it does."""
-        ends = asyncio.get_running_loop().time() + SETTLE_S
-        while asyncio.get_running_loop().time() < ends:
-            watermark = await self._watermark()
-            if watermark is not None and watermark.lsn >= lsn:
-                return True
-            await asyncio.sleep(POLL_S)
-        return False
 
     async def _sizes(self) -> tuple[int, int] | None:
         """The members in SQLite and in Redis, at one lsn; None where it keeps moving."""

@@ -32,8 +32,9 @@ from agent.projection.profiles import PROFILES_ID
 from agent.projection.projector import Projector
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
+from agent.repair.comparer import Comparison, Difference
 from agent.repair.profile_compare import ProfileComparer
-from agent.repair.redis_compare import Comparison, Difference, WindowComparer, compare_keys
+from agent.repair.redis_compare import WindowComparer, compare_keys
 from agent.store.pace import rest_after
 from agent.store.readers import Readers
 

@@ -12,11 +12,8 @@ from agent.entry import Entry
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.expected import count_ranked
 from agent.ranks.keys import Keys
-from agent.repair.redis_compare import (
-    DIFFERENCES_MAX,
-    Comparison,
-    WindowComparer,
-)
+from agent.repair.comparer import DIFFERENCES_MAX, Comparison
+from agent.repair.redis_compare import WindowComparer
 from tests.integration.fixtures.projection_rig import Rig
 from tests.waiting import eventually
 

@@ -16,7 +16,8 @@ from agent.projection.window import EXPIRY_SLACK_MS
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.keys import Keys
 from agent.repair import redis_compare
-from agent.repair.redis_compare import Comparison, WindowComparer
+from agent.repair.comparer import Comparison
+from agent.repair.redis_compare import WindowComparer
 from agent.repair.redis_scrubber import RedisScrubber
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
 from tests.waiting import eventually

@@ -10,7 +10,7 @@ from agent.boards.definition import Definition, check
 from agent.boards.rules.base import Group
 from agent.entry import Entry
 from agent.errors import DamagedCell
-from agent.repair.redis_compare import Difference
+from agent.repair.comparer import Difference
 from agent.repair.redis_scrubber import ScrubberReport
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
