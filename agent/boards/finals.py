@@ -1,24 +1,24 @@
-"""Certification of a window's final standings: cells, state, and the next step of an agent.
+"""The protocol by which agents agree on a window's final standings, and the cells that it uses.
 
-After its end a window goes through four stages in each agent. An agent writes a cell for each
-stage, under the window's space as a member of `~marks`:
+Invariant: agents that certify a version together certify the same list, which never changes.
 
-    closed      the agent takes no more entries for the window: a close mark (retention_marks.py)
-    settled     it holds all that any agent wrote before closing, and publishes the digest of its
-                standings; it publishes a new one whenever they change
-    frozen      all digests are equal: it has stored a copy of the standings, and its digest stays
-    certified   all agents have frozen this digest: the copy is the window's final and never changes
+An agent publishes each step as a *mark*: a cell in `~marks` whose member is the window's space.
 
-A frozen agent thaws if an agent that has not frozen publishes another digest; no agent can have
-certified without that agent's mark. Live cells are still joined. So a final says that all agents
-held the same standings, whichever region they came from; it is no cut in time.
+1. Close: it accepts no more entries for the window (retention_marks.py).
+2. Settle: once it has all entries that the agents accepted before closing, it publishes the digest
+   of its standings, and a new one whenever they change.
+3. Freeze: once all digests are equal, it stores a copy, publishes its hash and keeps its digest.
+4. Certify: once all agents have frozen the same digest and hash, it publishes the certificate.
+
+A frozen agent thaws if an agent that has not frozen publishes another digest. That is safe, because
+nobody can have certified without that agent's frozen mark. Live cells are still merged meanwhile,
+so a certificate states that the agents had equal standings, not that these are of one instant.
 
 In version 0 of a window with `certify_after`, the frozen mark is a *vote* instead: it contains the
 proposed certificate, never thaws, and a majority of votes certifies (agent/finals/deadline.py).
 
-An operator's *override* begins another version: without unreachable agents, or with late entries.
-All remaining agents go through the stages again under its number. Certificates of all versions are
-kept, and the older one is in force until these agents have certified the newer one.
+An operator's *override* starts another version, without unreachable agents or with late entries.
+The remaining agents repeat steps 2 to 4, and the previous version is served until they finish.
 
 On a sharded ring only shard 0 has these cells, and its standings are those of all shards
 (agent/finals/parts.py). Its overrides and certificates have the kinds w and W, because older
@@ -81,7 +81,7 @@ def kind_in(shard: int | None, kind: Kind) -> Kind:
 
 
 class Said(NamedTuple):
-    """A digest or a frozen mark; `said` is empty where its agent has thawed."""
+    """A digest or a frozen mark; `said` is its body, and empty if its agent has thawed."""
 
     version: int
     number: int
@@ -91,7 +91,7 @@ class Said(NamedTuple):
 class Override(NamedTuple):
     """An operator's override, which begins a new version without these agents.
 
-    known: the beginnings of the hashes that were certified when it began, in hexadecimal. None if
+    known: the prefixes of the hashes that were certified when it began, in hexadecimal. None if
         an older version wrote it.
     current_rules: whether the board's ties, bands and groupings replace the certified ones.
     """
@@ -106,10 +106,10 @@ class Override(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """The final of a window: equal in all agents that have certified it.
+    """Identifies one version of a window's final standings.
 
-    hash: of all rows in their order. members: how many rows.
-    agents: which ones had to agree, or how many where their names are too long to be kept.
+    hash: of all rows in their order. members: the number of rows.
+    agents: the required agents, or their number if the names do not fit into the cell.
     score_format: how to show the rows' scores, also after the board has changed.
     absent: the unreachable agents that a deadline excluded. None unless it was proposed as a vote.
     """
@@ -120,6 +120,11 @@ class Certificate(NamedTuple):
     agents: tuple[str, ...] | int
     score_format: ScoreFormat = INTEGERS
     absent: tuple[str, ...] | None = None
+
+    @property
+    def identity(self) -> tuple[int, bytes]:
+        """Its version and hash, which are equal in all certificates of one list."""
+        return self.version, self.hash
 
     def packed(self, bytes_max: int = BODY_BYTES_MAX) -> bytes:
         """The body of its cell. Only the names in `absent` can make it exceed `bytes_max`."""
@@ -206,10 +211,11 @@ def override_body(
 
 @dataclass(slots=True)
 class Final:
-    """Everything said about one window's final; `take` adds a cell.
+    """All marks of one window; `take` adds a cell.
 
-    digests, frozen: by agent. overrides, certificates: by (version, agent); of a certificate also
-    the time at which its agent has certified it. omissions: (version, omitted agent).
+    digests, frozen: by agent.
+    overrides, certificates: by (version, agent); a certificate comes with its agent's time in ms.
+    omissions: (version, agent) for each agent with entries that a version omits.
     returns: by version, since when all shards have the entries of the agents that it excludes.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     """
@@ -223,7 +229,7 @@ class Final:
     absent: tuple[str, ...] = ()
 
     def take(self, slot: bytes, value: Value) -> None:
-        """Take over one cell; pass over one of another kind or an unreadable one."""
+        """Add a cell. Cells of other kinds and unreadable ones are ignored."""
         kind, major, minor = slot[0], value[0], value[1]
         if kind in PASSING_KINDS:
             name = slot[1:].decode(errors="replace")
@@ -252,7 +258,7 @@ class Final:
 
     @property
     def override(self) -> Override | None:
-        """The override of the newest version; of several at once the greatest."""
+        """The override of the newest version; the greatest of concurrent ones."""
         return max(self.overrides.values(), default=None)
 
     @property
@@ -262,22 +268,22 @@ class Final:
 
     @property
     def version(self) -> int:
-        """The version that is being made, or was: 0 without an override."""
+        """The newest version, whether or not it is certified; 0 without an override."""
         return max((version for version, _ in self.overrides), default=0)
 
     @property
     def in_force(self) -> Certificate | None:
-        """The certificate of the newest version; of several that differ the greatest."""
+        """The certificate of the newest version; the greatest, if they conflict."""
         return self.certificate()
 
     def certificate(self, version: int | None = None) -> Certificate | None:
-        """The certificate of a version, by default the newest; of several the greatest."""
+        """The certificate of a version, by default the newest; the greatest, if they conflict."""
         certificates = [
             certificate
             for _, certificate in self.certificates.values()
             if version in (None, certificate.version)
         ]
-        return max(certificates, default=None, key=lambda its: (its[:2], its.packed()))
+        return max(certificates, default=None, key=lambda its: (its.identity, its.packed()))
 
     @property
     def conflict(self) -> bool:
@@ -311,7 +317,9 @@ class Final:
         if any(prefix in str(each.known) and by not in excluded for (_, by), each in later.items()):
             return True
         signers = {
-            name for (_, name), (_, its) in self.certificates.items() if its[:2] == other[:2]
+            name
+            for (_, name), (_, its) in self.certificates.items()
+            if its.identity == other.identity
         }
         if isinstance(newest.agents, tuple):
             return not signers.isdisjoint(newest.agents)
@@ -320,7 +328,7 @@ class Final:
     @property
     def lists(self) -> list[Certificate]:
         """One certificate for each version and hash, newest first."""
-        unique = {its[:2]: its for _, (_, its) in sorted(self.certificates.items())}
+        unique = {its.identity: its for _, (_, its) in sorted(self.certificates.items())}
         return [unique[key] for key in sorted(unique, reverse=True)]
 
     @property
@@ -355,14 +363,14 @@ class Final:
         return frozenset(certificate.hash for _, certificate in self.certificates.values())
 
     def ended(self) -> Final:
-        """What stays once no newer version can be made, as the window's cells were deleted."""
+        """The marks without uncertified overrides, which an expired window cannot complete."""
         newest = max((version for version, _ in self.certificates), default=0)
         overrides = {key: each for key, each in self.overrides.items() if key[0] <= newest}
         return replace(self, overrides=overrides) if self.certificates else self
 
     @property
     def excluded(self) -> tuple[str, ...]:
-        """The agents without which the version is made that is being made, or was."""
+        """The agents that an override or a deadline excludes from the newest version."""
         if self.override is not None:
             return self.override.without
         certificate = self.in_force
@@ -378,12 +386,12 @@ class Final:
         return sorted(set(agents) - set(self.excluded))
 
     def said(self, kind: Kind, agent: str) -> bytes | None:
-        """An agent's mark about the version that is being made; None without one."""
+        """The body of an agent's digest or frozen mark for the newest version, if it has one."""
         mark = (self.digests if kind == Kind.DIGEST else self.frozen).get(agent)
         return mark.said if mark is not None and mark.version == self.version else None
 
     def certified_by(self, agents: Iterable[str]) -> bool:
-        """Whether all of these agents have certified the final, and no newer one is being made."""
+        """Whether the newest version is certified, and by at least these agents."""
         certificate = self.in_force
         if certificate is None or certificate.version < self.version:
             return False
@@ -391,12 +399,12 @@ class Final:
 
     @property
     def returned_ms(self) -> int:
-        """When the last agent that the final was made without has certified it; 0 without any."""
+        """When the last excluded agent returned and certified; 0 if none has."""
         times = (self.certificates.get((self.version, name), (0,))[0] for name in self.excluded)
         return max((*times, self.returns.get(self.version, 0)))
 
     def state(self, agent: str) -> Literal["settled", "frozen", "certified"] | None:
-        """How far one agent is, in the API's words; None while it is open."""
+        """An agent's certification state as the API names it; None before its first digest."""
         if self.in_force is not None:
             return "certified"
         if self.said(Kind.FROZEN, agent):
@@ -405,7 +413,7 @@ class Final:
 
 
 def final_of(slots: Iterable[tuple[bytes, Value]], shard: int | None = None) -> Final:
-    """The final from the cells of a window's member in the marks' space."""
+    """Decode a window's cells in `~marks`."""
     final, ignored = Final(), SHARDED_KINDS.values() if shard is None else SHARDED_KINDS.keys()
     for slot, value in slots:
         if slot[0] not in ignored:
@@ -414,16 +422,16 @@ def final_of(slots: Iterable[tuple[bytes, Value]], shard: int | None = None) -> 
 
 
 class Step(StrEnum):
-    """What an agent can do about a window's final now."""
+    """An agent's next step towards final standings."""
 
-    WAIT = "wait"  # for others
-    SAY = "say"  # its digest
+    WAIT = "wait"  # for other agents
+    SAY = "say"  # publish its digest
     COPY = "copy"  # its standings: all digests are equal
-    FREEZE = "freeze"  # it has the copy
+    FREEZE = "freeze"  # publish the hash of its copy
     THAW = "thaw"  # an agent that has not frozen has another digest
     CERTIFY = "certify"  # all agents have frozen the same digest
     FETCH = "fetch"  # the rows of a certificate
-    ADOPT = "adopt"  # a certificate whose rows are here
+    ADOPT = "adopt"  # a peer's certificate, once its rows are stored
     DONE = "done"
 
 
@@ -435,14 +443,13 @@ def next_step(
     hashes: Mapping[bytes, bytes],
     held: Collection[bytes],
 ) -> Step:
-    """What an agent does next.
+    """An agent's next step in the unanimous protocol.
 
     Args:
-        agents: of the ring, those that are not removed.
-        digest: of this agent's standings now (`content_digest`); None where it has not settled, or
-            does not know it yet.
-        hashes: digest -> hash of the copy that was made of it here.
-        held: the hashes of the complete copies that are here.
+        agents: the ring's agents, without removed ones.
+        digest: the `content_digest` of this agent's standings; None until it is settled and summed.
+        hashes: by digest, the hash of the copy that this agent made of it.
+        held: the hashes of this agent's complete lists.
     """
     certificate = final.in_force
     if certificate is not None and certificate.version >= final.version:
@@ -467,7 +474,7 @@ def next_step(
 def _frozen(final: Final, mine: bytes, required: list[str], held: Collection[bytes]) -> Step:
     digest, hash_ = mine[:DIGEST_BYTES], mine[-HASH_BYTES:]
     if hash_ not in held:
-        return Step.THAW  # an older file was put back
+        return Step.THAW  # a restore has lost the copy
     for name in required:
         other = final.said(Kind.DIGEST, name)
         if final.said(Kind.FROZEN, name) != mine and other not in (None, digest):
@@ -519,7 +526,7 @@ def _format_in(fields: object = None) -> ScoreFormat:
 
 
 def certifiable(placed: BoardWindow) -> bool:
-    """Whether a window gets a final: it ends, and its members have standings."""
+    """Whether a window gets final standings: it ends, and its members have standings."""
     counted = placed.counted
     if placed.definition.rule_type.sketched or not counted.shown:
         return False
@@ -552,12 +559,12 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     is_sharded: bool = False,
     base: tuple[bytes, bool] | None = None,
 ) -> bytes:
-    """The digest that an agent says of its standings: 32 bytes.
+    """The 32-byte digest of everything that a list depends on.
 
     Args:
-        scale: what orders them.
-        key: with which names are hashed in the final's rows.
-        hidden: the sum of the digests of those that are banned on the board (bans.py).
+        encoding: determines the order of the rows.
+        key: for hashing the names in the rows.
+        hidden: the sum of the digests of the window's banned members (bans.py).
         total: the sum of the standings' digests (final_rows.py).
         is_sharded: the same rows then have another hash than before the first split.
         base: of a revision, the hash of the list that it replaces, and its `current_rules`.

@@ -392,7 +392,7 @@ class Certifier:
             final,
             held,
             state,
-            promises=self._host.confirmed_ms() is not None and not seeds and not is_paused,
+            may_publish=self._host.confirmed_ms() is not None and not seeds and not is_paused,
             unreachable=self._host.unreachable(),
             lost=[each.hash for each in final.lists if self._host.has_failed(_held(space, each))],
         )

@@ -1,7 +1,12 @@
-"""Decides what an agent does next about a window's final. Pure.
+"""Decides an agent's next action towards a window's final standings. It does no I/O.
 
-`next_action` looks at what the agents have said (agent/boards/finals.py) and at what is here. The
-certifier carries its answer out over readers and the commit queue, the simulator in virtual time.
+Invariant: an agent freezes its own copy only if every required agent has published its digest.
+
+1. It waits until it has all entries that those agents accepted before closing (`may_say`).
+2. It sums its standings once, and then updates the sum with each commit (`DigestSum`).
+3. It publishes the digest, again after each change, until all digests are equal.
+4. It copies the standings. The copy is discarded unless it still has that digest.
+5. It freezes the copy and certifies it, by the protocol in agent/boards/finals.py.
 """
 
 from __future__ import annotations
@@ -41,7 +46,7 @@ from agent.replica.state import State
 if TYPE_CHECKING:  # the decisions need no store
     from agent.store.committer import Commit
 
-DISAGREE_S = 300.0  # digests that differ for so long are an alarm
+DISAGREE_S = 300.0  # digests that differ for this long raise an alarm
 
 
 class Copied(NamedTuple):
@@ -53,12 +58,12 @@ class Copied(NamedTuple):
 
 @dataclass(slots=True)
 class DigestSum:
-    """The sum over the digests of a window's standings: read once, then followed by commits.
+    """The sum of the digests of a window's members: read once, then updated by each commit.
 
-    erased: how many names were erased when it was read.
+    erased: the number of erased names when it was read; another erasure invalidates it.
     grouped_by: the definition whose groupings it covers; None if that has none.
-    lsn: of the snapshot that it was read from; None until then.
-    usable: whether it is known.
+    lsn: of the snapshot that it was read from; None during the read.
+    usable: false during the read, and after a commit whose effect on the sum is unknown.
     """
 
     erased: int
@@ -69,7 +74,7 @@ class DigestSum:
     _changes: list[tuple[int, int | None]] = field(default_factory=list)
 
     def add(self, lsn: int, added: int | None) -> None:
-        """Add what a commit changes; None where that is not known."""
+        """Apply a commit's change to the sum; None if the change is unknown."""
         if self.lsn is None:
             self._changes.append((lsn, added))
         elif lsn > self.lsn:
@@ -77,7 +82,7 @@ class DigestSum:
             self.total = (self.total + (added or 0)) % SUM_MODULUS
 
     def read(self, total: int, lsn: int) -> None:
-        """Begin with what a snapshot has, and add what was committed since."""
+        """Start from a snapshot's sum, and apply the commits that followed the snapshot."""
         self.total, self.lsn, self.usable = total, lsn, True
         changes, self._changes = self._changes, []
         for changed_lsn, added in changes:
@@ -90,16 +95,16 @@ class PendingWindow:
 
     sum: None until the window is settled.
     copied: digest -> the copy that was made of it.
-    bans: those of the digest that this agent has said.
+    bans: the bans that this agent's published digest covers.
     bans_checked: the `basis` of the last KeepOut that was carried out.
-    state: how far this agent was with it when it was last looked at.
+    state: its certification state at the last step, as the API names it.
     waits: the agents that it waits for.
-    differ_since: when all had said their digests, and those differed; by a steady clock.
-    fetching: whether the rows of its certificate are not here yet.
+    differ_since: since when all digests have been published but differ; by a steady clock.
+    fetching: whether the rows of its certificate are still missing.
     error: why its last copy, or the last query of the other shards, failed.
     copy_after_s: when a failed copy may be repeated; by a steady clock.
     obstacle: what an operator has to resolve; see obstacles.py.
-    others: what the other shards said last; None if one did not respond.
+    others: the other shards' last responses; None if one did not respond.
     """
 
     sum: DigestSum | None = None
@@ -116,7 +121,7 @@ class PendingWindow:
     others: Sequence[Part] | None = ()
 
     def begin_sum(self, state: State, placed: BoardWindow | None = None) -> DigestSum:
-        """Follow the window's sum from now on; the caller reads it."""
+        """Start collecting commits for a new sum. The caller must then call its `read`."""
         self.sum = DigestSum(len(state.erased), placed and _grouped_by(placed))
         return self.sum
 
@@ -142,10 +147,10 @@ def _grouped_by(placed: BoardWindow) -> Definition | None:
 
 
 def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
-    """Add what a commit changes to the sums of closed windows."""
+    """Apply a commit to the sums of closed windows."""
     if commit.mended:
         for window in pending.values():
-            window.sum = None  # no outcome tells what was damaged: it is read again
+            window.sum = None  # a repair does not report the old values, so read it again
     for outcome in commit.outcomes:
         for space, added in outcome.late.items():
             known = pending.get(space)
@@ -157,7 +162,7 @@ def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
 
 
 class Wait(NamedTuple):
-    """Nothing can be done before another agent says something."""
+    """Nothing can be done until another agent publishes a mark."""
 
 
 class Finish(NamedTuple):
@@ -214,7 +219,7 @@ class FetchRows(NamedTuple):
 
 
 class Say(NamedTuple):
-    """Write a mark; `certificate` is the final where the mark certifies one."""
+    """Publish a mark. `certificate` is set if the mark is a certificate."""
 
     step: Step
     mark: SayFinal
@@ -233,29 +238,31 @@ def next_action(
     held: Mapping[bytes, int],
     state: State,
     *,
-    promises: bool = True,
+    may_publish: bool = True,
     unreachable: Collection[str] = (),
     lost: Collection[bytes] = (),
 ) -> Action:
-    """What an agent does next about a window's final.
+    """An agent's next action for a window.
 
     Args:
         pending: on a sharded ring, the caller keeps its `others` current.
-        final: what was said about it.
-        held: hash -> how many rows, of the complete copies that are here.
-        promises: whether this agent may say anything now: its clock is right.
-        unreachable: the agents whose copies cannot be fetched now.
+        final: the marks that the agents have published for the window.
+        held: by hash, the number of rows of each complete list in this agent.
+        may_publish: false while the agent's clock or its knowledge of the ring is in doubt. It then
+            publishes no digest and no vote.
+        unreachable: the agents whose lists cannot be fetched now.
         lost: the hashes of the lists that no agent has provided. A revision does without them.
     """
     final = final if gets_final(space, state) else final.ended()
     placed, key, digest = state.catalog.placed(space), state.erased.key, None
     current = final.in_force
     base = None if current is None or current.hash in lost else current
-    if placed is not None and promises and may_say(space, final, state):
+    if placed is not None and may_publish and may_say(space, final, state):
         if base is not None and base.hash not in held:
             return FetchRows(base)
         if key is None:
-            if makes_key(final, state):
+            # Only one agent makes the key, because each erased name is hashed with every key.
+            if final.required(state.ring.names())[:1] == [state.agent]:
                 return MakeKey()
         elif not pending.has_sum(state, placed):
             return SumStandings(placed)
@@ -266,13 +273,13 @@ def next_action(
                 if basis != pending.bans_checked:
                     return KeepOut(placed, final, basis)
     is_voting = _is_voting(space, final, state)
-    if is_voting and not (promises and state.caught_up):
+    if is_voting and not (may_publish and state.caught_up):
         return Wait()
     if is_voting and (action := _follow_votes(space, final, held, state, unreachable)) is not None:
         return action
     if is_voting and final.said(Kind.FROZEN, state.agent):
         return _vote_for_frozen(space, final, held, state)
-    action = _agreement_step(space, pending, final, held, state, digest, promises)
+    action = _agreement_step(space, pending, final, held, state, digest, may_publish)
     if isinstance(action, CopyStandings):
         return action._replace(base=base)
     if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
@@ -292,7 +299,7 @@ def _agreement_step(
     held: Mapping[bytes, int],
     state: State,
     digest: bytes | None,
-    promises: bool,
+    may_publish: bool,
 ) -> Action:
     """The action for `next_step`, by which all required agents agree on one copy."""
     placed, key = state.catalog.placed(space), state.erased.key
@@ -313,8 +320,8 @@ def _agreement_step(
             return CopyStandings(placed, final, state, key, digest, pending.others or ())
         case Step.THAW:
             return Say(step, SayFinal(space, Kind.FROZEN, final.version, b""))
-        case Step.ADOPT if not promises and state.agent in final.excluded:
-            return Wait()  # the time of its certificate says how long late results are kept
+        case Step.ADOPT if not may_publish and state.agent in final.excluded:
+            return Wait()  # its certificate's time determines how long late entries are kept
         case Step.ADOPT:
             assert final.in_force is not None
             return _say_certificate(step, space, final.in_force)
@@ -328,7 +335,7 @@ def _agreement_step(
 
 
 def _is_voting(space: bytes, final: Final, state: State) -> bool:
-    """Whether votes decide the final. Once one is cast, that no longer depends on the option."""
+    """Whether votes decide version 0: with `certify_after`, or once any vote has been cast."""
     if final.version or final.certificates:
         return False
     return deadline_ms(space, state) is not None or bool(final.votes(state.ring.names()))
@@ -398,8 +405,8 @@ def _digest_to_say(
 ) -> tuple[bytes, State]:
     """The digest of the standings, and the state with the bans that it was made with.
 
-    Once all agents have said the same digest, its bans stay: later ones are shown beside the final.
-    Else bans that come faster than standings are copied would put it off for ever.
+    Once all agents have published the same digest, later bans are ignored and apply to the
+    certified list instead. Otherwise frequent bans could invalidate every copy before it is frozen.
     """
     others = pending.others or ()
     if pending.bans is not None:
@@ -414,7 +421,7 @@ def _digest_to_say(
 def mark_of_digest(
     step: Step, space: bytes, final: Final, state: State, digest: bytes, pending: PendingWindow
 ) -> SayFinal:
-    """The mark that says a digest, or that its copy is frozen: unless the window has changed."""
+    """A digest or frozen mark. It is not written if the window has changed since it was read."""
     if step == Step.SAY:
         return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
     copy, placed = pending.copied[digest], state.catalog.placed(space)
@@ -434,11 +441,11 @@ def _certificate(
     return Certificate(final.version, hash_, held[hash_], required, score_format)
 
 
-# --- what it depends on --------------------------------------------------------------------
+# --- conditions ----------------------------------------------------------------------------
 
 
 def gets_final(space: bytes, state: State) -> bool:
-    """Whether a window is one that gets a final here."""
+    """Whether a window gets final standings, and has not expired."""
     placed = state.catalog.placed(space)
     return placed is not None and certifiable(placed) and not state.marks.collects(space)
 
@@ -450,7 +457,7 @@ def is_closed(space: bytes, agent: str, state: State) -> bool:
 
 
 def waits(space: bytes, final: Final, state: State, others: Sequence[Part] | None = ()) -> Waits:
-    """The agents that a window's final waits for."""
+    """The agents that a window's certification waits for."""
     unsettled = [name for part in others or () for name in part.unsettled]
     return waits_of(
         final, state.ring.names(), lambda name: is_closed(space, name, state), unsettled
@@ -458,12 +465,12 @@ def waits(space: bytes, final: Final, state: State, others: Sequence[Part] | Non
 
 
 def is_undecided(space: bytes, final: Final, state: State) -> bool:
-    """Whether a version of a window's final is still to be certified."""
+    """Whether a window's newest version is still to be certified."""
     return gets_final(space, state) and not final.certified_by(())
 
 
 def closed_windows(spaces: Iterable[bytes], state: State) -> set[bytes]:
-    """Those of these windows that this agent has closed, and that get a final."""
+    """The given windows that this agent has closed and that get final standings."""
     return {
         space
         for space in spaces
@@ -472,10 +479,10 @@ def closed_windows(spaces: Iterable[bytes], state: State) -> set[bytes]:
 
 
 def may_say(space: bytes, final: Final, state: State) -> bool:
-    """Whether this agent may say the digest of a window's standings.
+    """Whether this agent may publish a digest for the pending version.
 
-    It knows everything that it ever acknowledged, has to agree, and holds all that those who have
-    to agree wrote before they closed the window; and no certificate has settled it already.
+    It must be a required agent, have recovered everything that it ever acknowledged, and have all
+    entries that the required agents accepted before they closed the window.
     """
     place, certificate = series_window_of(space), final.in_force
     if certificate is not None and certificate.version >= final.version:
@@ -488,14 +495,6 @@ def may_say(space: bytes, final: Final, state: State) -> bool:
     return state.marks.settled(place.series, place.window, required, state.vv)
 
 
-def makes_key(final: Final, state: State) -> bool:
-    """Whether this agent makes the key with which names are hashed, where the ring has none.
-
-    One agent makes it: each erased name is hashed with all keys that there are.
-    """
-    return state.erased.key is None and final.required(state.ring.names())[:1] == [state.agent]
-
-
 def digest_now(
     placed: BoardWindow,
     final: Final,
@@ -505,7 +504,7 @@ def digest_now(
     others: Sequence[Part] = (),
     base: Certificate | None = None,
 ) -> bytes:
-    """The digest of a window's standings, of which `total` is the sum of all members' digests."""
+    """The digest of a window's standings. `total` is the sum of its members' digests."""
     hidden = state.bans.hidden_sum(placed.scope)
     required = final.required(all_agents(state.ring, others))
     rewards = rewards_in(placed.definition)

@@ -230,7 +230,7 @@ def test_standings_are_copied_as_of_the_cutoff():
 
 def test_digest_despite_unconfirmed_clock_or_conversion_is_detected(monkeypatch):
     def always_publishing(*arguments, **options):
-        return next_action(*arguments, **options | {"promises": True})
+        return next_action(*arguments, **options | {"may_publish": True})
 
     monkeypatch.setattr(certifier, "next_action", always_publishing)
     reports = (simulate(seed, theme="shards") for seed in SEEDS)
