@@ -40,6 +40,7 @@ from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
 from agent.store.list_folder import RestoredLists, list_files, lists_folder
 from agent.store.lock import give, sync_file, sync_folder
+from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import (
     APPLICATION_ID,
@@ -272,7 +273,10 @@ def _without_identity(
                 f"the backup would lack acknowledged writes: {damage_found}; restart the agent,"
                 " then back up again"
             )
-        sweep(connection)
+        with connection:
+            connection.execute("BEGIN")
+            sweep(connection)
+            purge_log(connection)
         if not with_lists:  # an older version would take these rows to mean that it has the lists
             connection.execute(
                 "DELETE FROM finals"

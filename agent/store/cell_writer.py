@@ -18,6 +18,7 @@ from agent.store.key_index import (
     read_hashes,
     write_hashes,
 )
+from agent.store.log_blocks import Entry, update_log
 from agent.store.lookup import BLOB, MARKS, PUT_TOTAL, look_up
 from agent.store.memtable import Memtable, SpaceChanges, Version
 from agent.store.runs import Runs, Sums, add_sums, forget_empty, stored_sums
@@ -26,29 +27,36 @@ BLOCK = 256  # members unpacked, and cells written, at a time: few enough to sta
 # Small flushes extend the newest run up to this size, so that a bucket has few runs to merge.
 OPEN_RUN_RECORDS_MAX = 16_384
 
-# `replaced` reports the old fingerprint, which saves a second search for each cell.
+# The two functions report the old fingerprint and lsn, which saves a second search for each cell.
 _UPSERT = (
     "INSERT INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
     " ON CONFLICT (space, member, slot) DO UPDATE SET major = excluded.major,"
     " minor = excluded.minor, body = excluded.body, inc = excluded.inc, seq = excluded.seq,"
     " lsn = excluded.lsn, print = excluded.print"
     " WHERE replaced(iif(typeof(print) = 'integer', print, 0)) IS NULL"
+    " AND superseded(iif(typeof(lsn) = 'integer', lsn, 0)) IS NULL"
 )
 
 
 class CellWriter:
-    """Writes within the caller's transaction, and maintains the sums and key hashes of runs."""
+    """Writes within the caller's transaction, and maintains the log, sums and key hashes."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db = db
         self._runs = Runs(db)
         self._replaced: list[int] = []
+        self._logged: list[Entry] = []
+        self._stale_lsns: list[int] = []
         db.create_function("replaced", 1, self._replaced.append)
+        db.create_function("superseded", 1, self._stale_lsns.append)
 
     def write(self, memtable: Memtable, lsn: int) -> None:
         """Write the newest version of every cell and total; `lsn` is that of the last change."""
         for space, changes in sorted(memtable.spaces.items()):
             self._write_space(space, changes, lsn, has_deletions=space in memtable.emptied)
+        update_log(self._db, self._logged, self._stale_lsns)
+        self._logged.clear()
+        self._stale_lsns.clear()  # the connection keeps this list alive
         forget_empty(self._db, memtable.spaces)
 
     def _write_space(
@@ -108,7 +116,7 @@ class CellWriter:
 
     def _write_cells(self, space: bytes, run: int, cells: Sequence[Version]) -> None:
         """Write or delete cells of one run: either only records, or none."""
-        db, old_marks = self._db, self._replaced
+        db, old_marks, logged = self._db, self._replaced, self._logged
         for start in range(0, len(cells), BLOCK):
             written, deleted, flips = [], [], 0
             for cell in cells[start : start + BLOCK]:
@@ -123,9 +131,11 @@ class CellWriter:
                     run, BLOB + member, BLOB + slot, major, minor, BLOB + body if body else BLOB,
                     cell.inc, cell.seq, cell.lsn, mark,
                 ))  # fmt: skip
-            old_marks[:] = [
-                mark if type(mark) is int else 0 for _, (_, mark) in look_up(db, MARKS, deleted)
-            ]
+                logged.append((cell.lsn, run, member, slot))
+            old_marks.clear()
+            for _, (_, mark, lsn) in look_up(db, MARKS, deleted):
+                old_marks.append(mark if type(mark) is int else 0)
+                self._stale_lsns.append(lsn if type(lsn) is int else 0)
             db.executemany("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", deleted)
             db.executemany(_UPSERT, written)
             added = len(written) - len(old_marks)

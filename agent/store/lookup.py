@@ -70,7 +70,9 @@ _CELL = f"{_VALUE}, {_numbers('t', 'inc', 'seq', 'print')}"
 _OF_MEMBER = "t.space = s AND t.member = m"
 
 CELLS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
-MARKS = _lookup(_numbers("t", "print"), "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l")
+MARKS = _lookup(
+    _numbers("t", "print", "lsn"), "cells", f"{_OF_MEMBER} AND t.slot = l", "s", "m", "l"
+)
 TOTALS = _lookup(_total("t"), "totals", _OF_MEMBER, "s", "m")
 _WITH_TOTAL = (
     f"{_OF_MEMBER} AND t.slot >= x'{COUNTER_SLOTS_FROM.hex()}'"
@@ -111,6 +113,25 @@ OWN_COUNTERS_AND_CELL = _lookup(
 """The same, followed by the value, stamp and fingerprint of the member's cell in one more slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
 """Few cells of a member each, from one slot up to before another: see `above`."""
+_LOGGED = (
+    f"{_numbers('t', 'major', 'minor')}, iif(t.body >= x'', hex(t.body), NULL),"
+    f" {_numbers('t', 'inc', 'seq')}"
+)
+# A cell with an impossible lsn is corrupt, not newer than its entry.
+_IS_NEWER = "t.lsn BETWEEN n + 1 AND (SELECT lsn FROM state)"
+_IS_CURRENT = f"{_OF_MEMBER} AND t.slot = l AND NOT {_IS_NEWER}"
+LOGGED = _lookup(f"{_LOGGED}, {_numbers('t', 'print')}", "cells", _IS_CURRENT, "s", "m", "l", "n")
+"""The values, stamps and fingerprints of cells, unless they have changed since an lsn."""
+LOGGED_WITH_TOTAL = _lookup(
+    f"{_LOGGED}, {_ITS_TOTAL}",
+    "cells",
+    f"{_IS_CURRENT} LEFT JOIN totals AS o ON o.space = s AND o.member = m",
+    "s",
+    "m",
+    "l",
+    "n",
+)
+"""The same, with the member's row in `totals` in place of the fingerprint."""
 
 PUT_TOTAL = "REPLACE INTO totals VALUES (?, ?, ?, ?, ?, ?, ?)"
 

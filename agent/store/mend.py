@@ -1,4 +1,4 @@
-"""Mending: replaces damaged cells by what peers hold, or deletes them, and corrects stored sums."""
+"""Repairs in the tables: replaces or deletes corrupt cells, and corrects stored sums."""
 
 from __future__ import annotations
 
@@ -9,61 +9,64 @@ from agent.crdt.fingerprint import Stored, fingerprint, is_intact
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import is_own
 from agent.replica.received import Correction
+from agent.store.log_blocks import update_log
 from agent.store.lookup import PUT_TOTAL, columns_of
 from agent.store.runs import Runs, Sums, add_sums, add_to_root, forget_empty
 from agent.store.tables import find_cell
 from agent.store.total_fold import add_up
 
 _CELLS_OF = "SELECT slot, major, minor, body FROM cells WHERE space = ? AND member = ?"
+_ONE_CELL = "WHERE space = ? AND member = ? AND slot = ?"
 _TALLIED = ", ".join(f"x'{kind:02x}'" for kind in sorted(TALLIED_KINDS))
 _ANY_TALLIED = (
     "SELECT slot FROM cells WHERE space = ? AND member = ?"  # noqa: S608 -- constants
-    f" AND substr(slot, 1, 1) IN ({_TALLIED}) LIMIT 1"
+    f" AND substr(slot, 1, 1) IN ({_TALLIED}) AND typeof(slot) = 'blob' LIMIT 1"
 )
 
 
 def flips_of(row: Row, before: tuple[Row, int] | None) -> int | None:
-    """The change of the root by a repair; None: the row must not be used.
+    """Return how a repair changes the root fingerprint, or None if the row must not be used.
 
     Args:
-        before: the row that stands there, and the fingerprint stored beside it; None where the
-            damaged cell was dropped meanwhile, which it stays.
+        before: the stored row and its stored fingerprint; None if the corrupt cell has been
+            deleted since, in which case it stays deleted.
     """
     if before is None:
         return None
     mark = fingerprint(row)
-    stands, stored = before
-    if is_intact(Stored(stands, stored, 0)) and stands.value >= row.value:
-        return None  # another write was faster: the cell is whole again, and greater
-    # Where the value is right it was the fingerprint that decayed, and the sums do not know of it.
-    return 0 if stands.value == row.value else mark ^ stored
+    stored_row, stored_mark = before
+    if is_intact(Stored(stored_row, stored_mark, 0)) and stored_row.value >= row.value:
+        return None  # a concurrent write has already stored an intact value that wins
+    # If the value is right, only the stored fingerprint was corrupt, and the sums are right too.
+    return 0 if stored_row.value == row.value else mark ^ stored_mark
 
 
 def mend_cell(db: sqlite3.Connection, row: Row) -> bool:
-    """Replace a cell by a row, as a change of the log; within a transaction.
+    """Replace a cell with a row and append it to the log, in the caller's transaction.
 
-    Returns whether anything was changed.
+    Returns whether anything changed.
     """
     mark = fingerprint(row)
     stored = find_cell(Runs(db), row.key)
     if stored is None or (flips := flips_of(row, stored[1:])) is None:
         return False
     run = stored[0]
-    db.execute("UPDATE state SET lsn = lsn + 1")
-    lsn = db.execute("SELECT lsn FROM state").fetchone()[0]
     db.execute(
-        "REPLACE INTO cells VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", (run, *row[1:], lsn, mark)
+        "UPDATE cells SET major = ?, minor = ?, body = ?, inc = ?, seq = ?, print = ?"  # noqa: S608 -- constants
+        f" {_ONE_CELL}",
+        (*row[3:], mark, run, *row[1:3]),
     )
+    lsn = _move_to_log_end(db, run, row.member, row.slot)
     add_sums(db, run, Sums(flips))
     if row.slot[0] in TALLIED_KINDS and not is_own(row.space):
-        _add_up(db, run, row.member, lsn)
+        _recompute_total(db, run, row.member, lsn)
     return True
 
 
 def correct(db: sqlite3.Connection, correction: Correction) -> None:
-    """Correct sums within a transaction, by adding differences: cells may have changed meanwhile.
+    """Correct sums in the caller's transaction. Adding differences preserves concurrent writes.
 
-    Members whose total is added up anew get a new entry in the log, for its readers.
+    A member whose total is recomputed gets a new log entry, so that the projection updates it.
     """
     for number, change in correction.runs.items():
         add_sums(db, number, change)
@@ -71,45 +74,59 @@ def correct(db: sqlite3.Connection, correction: Correction) -> None:
     runs = Runs(db)
     for space, member in correction.members:
         if run := runs.first(space):
-            _tell(db, run, member)
+            _republish_total(db, run, member)
     for key in correction.dropped:
         if stored := find_cell(runs, key):
-            _drop(db, *stored)
+            _delete_corrupt(db, *stored)
     forget_empty(db, {key[0] for key in correction.dropped})
 
 
-def _drop(db: sqlite3.Connection, run: int, row: Row, mark: int) -> None:
-    """Delete a cell if it is still damaged; its member's total gets a new entry in the log."""
+def _delete_corrupt(db: sqlite3.Connection, run: int, row: Row, mark: int) -> None:
+    """Delete a cell if it is still corrupt, and republish its member's total."""
     if is_intact(Stored(row, mark, 0)):
         return
-    flips = mark if type(mark) is int else 0  # else a recount finds the sums wrong
-    db.execute("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", (run, *row[1:3]))
+    flips = mark if type(mark) is int else 0  # otherwise the next recount corrects the sums
+    stale_lsns = _lsns_of(db, run, row.member, row.slot)
+    db.execute(f"DELETE FROM cells {_ONE_CELL}", (run, *row[1:3]))  # noqa: S608 -- constants
+    update_log(db, (), stale_lsns)
     add_sums(db, run, Sums(flips, -1, -(row.slot[:1] == bytes([Kind.RECORD]))))
     if row.slot[:1] and row.slot[0] in TALLIED_KINDS and not is_own(row.space):
-        _tell(db, run, row.member)
+        _republish_total(db, run, row.member)
 
 
-def _tell(db: sqlite3.Connection, space: int, member: bytes) -> None:
-    """Add up a member's total anew, and move one of its tallied cells to the end of the log."""
+def _republish_total(db: sqlite3.Connection, run: int, member: bytes) -> None:
+    """Recompute a member's total, and move one of its tallied cells to the end of the log."""
     lsn = db.execute("SELECT lsn + 1 FROM state").fetchone()[0]
-    _add_up(db, space, member, lsn)
-    slot = db.execute(_ANY_TALLIED, (space, member)).fetchone()
-    if slot is None:
-        return
-    key = (space, member, slot[0])
+    _recompute_total(db, run, member, lsn)
+    if tallied := db.execute(_ANY_TALLIED, (run, member)).fetchone():
+        _move_to_log_end(db, run, member, tallied[0])
+
+
+def _move_to_log_end(db: sqlite3.Connection, run: int, member: bytes, slot: bytes) -> int:
+    """Give a cell the next lsn, and return it."""
+    stale_lsns = _lsns_of(db, run, member, slot)
     db.execute("UPDATE state SET lsn = lsn + 1")
-    db.execute("UPDATE cells SET lsn = ? WHERE space = ? AND member = ? AND slot = ?", (lsn, *key))
+    lsn: int = db.execute("SELECT lsn FROM state").fetchone()[0]
+    db.execute(f"UPDATE cells SET lsn = ? {_ONE_CELL}", (lsn, run, member, slot))  # noqa: S608 -- constants
+    update_log(db, [(lsn, run, member, slot)], stale_lsns)
+    return lsn
 
 
-def _add_up(db: sqlite3.Connection, space: int, member: bytes, lsn: int) -> None:
-    """Put a member's total right, from all of its cells."""
-    db.execute("DELETE FROM totals WHERE space = ? AND member = ?", (space, member))
-    cells = db.execute(f"{_CELLS_OF} ORDER BY slot", (space, member))
+def _lsns_of(db: sqlite3.Connection, run: int, member: bytes, slot: bytes) -> list[int]:
+    """A cell's lsn as a list, which is empty if that column is corrupt."""
+    query = f"SELECT lsn FROM cells {_ONE_CELL} AND typeof(lsn) = 'integer'"  # noqa: S608 -- constants
+    return [lsn for (lsn,) in db.execute(query, (run, member, slot))]
+
+
+def _recompute_total(db: sqlite3.Connection, run: int, member: bytes, lsn: int) -> None:
+    """Compute and store a member's total from all of its cells."""
+    db.execute("DELETE FROM totals WHERE space = ? AND member = ?", (run, member))
+    cells = db.execute(f"{_CELLS_OF} ORDER BY slot", (run, member))
 
     def retracted(_: bytes) -> frozenset[bytes]:
-        rows = db.execute(f"{_CELLS_OF} AND slot >= x'{Kind.RETRACTION:02x}'", (space, member))
+        rows = db.execute(f"{_CELLS_OF} AND slot >= x'{Kind.RETRACTION:02x}'", (run, member))
         return frozenset(slot[1:] for slot, *_ in rows if slot[0] == Kind.RETRACTION)
 
     total = add_up(member, cells, retracted)
     if total is not None and total.slots > 1:
-        db.execute(PUT_TOTAL, (space, member, *columns_of(total), lsn))
+        db.execute(PUT_TOTAL, (run, member, *columns_of(total), lsn))

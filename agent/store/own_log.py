@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from itertools import islice
 
-from agent.crdt.cell import Row, row_of
+from agent.crdt.cell import Row
 from agent.crdt.fingerprint import fits, is_row
+from agent.store.log_blocks import Entry, blocks_after
 from agent.store.memtable import View
+from agent.store.runs import Runs
 from agent.store.snapshot import SqliteSnapshot
+from agent.store.stored_log import logged_cells
 
-SCANNED_STORED_MAX = 100_000  # index entries in one call
+SCANNED_STORED_MAX = 100_000  # entries of log blocks in one call
 SCANNED_UNFLUSHED_MAX = 10_000  # log entries in memory in one call
 
 
@@ -25,27 +28,23 @@ def changes_in(
     (stored_lsn,) = db.execute("SELECT lsn FROM state").fetchone()
     if after >= stored_lsn:
         return _unflushed(view, spaces, after, upto, limit)
-    last = db.execute(
-        "SELECT lsn FROM cells INDEXED BY log WHERE lsn > ? ORDER BY lsn LIMIT 1 OFFSET ?",
-        (after, SCANNED_STORED_MAX),
-    ).fetchone()
-    upto = min(upto, stored_lsn if last is None else last[0])
-    marks = ", ".join("?" * len(spaces))
-    runs = dict(db.execute(f"SELECT id, space FROM spaces WHERE space IN ({marks})", [*spaces]))  # noqa: S608 -- placeholders
-    cells = db.execute(
-        "SELECT lsn, space, member, slot, major, minor, body, inc, seq, print"  # noqa: S608 -- integers
-        " FROM cells INDEXED BY log WHERE lsn > ? AND lsn <= ?"
-        f" AND space IN ({', '.join(map(str, runs))}) ORDER BY lsn LIMIT ?",
-        (after, upto, limit),
-    ).fetchall()
+    runs, upto = Runs(db), min(upto, stored_lsn)
+    wanted = {run for space in spaces for run in runs[space]}
+    entries: list[Entry] = []
+    scanned = 0
+    for block in blocks_after(db, after) if wanted else ():
+        entries += [entry for entry in block if entry[1] in wanted and entry[0] <= upto]
+        scanned += len(block)
+        if len(entries) >= limit or scanned >= SCANNED_STORED_MAX or block[-1][0] >= upto:
+            upto = entries[limit - 1][0] if len(entries) >= limit else min(upto, block[-1][0])
+            break
     rows = []
-    for lsn, run, *columns, mark in cells:
-        row = row_of((runs[run], *columns))
-        if is_row(row) and fits(row, mark):
+    for lsn, row, mark in logged_cells(runs, entries[:limit]):
+        if row is not None and is_row(row) and fits(row, mark):
             newest = view.cell(row.key)
             if newest is None or newest.lsn == lsn:
                 rows.append(row)
-    return cells[-1][0] if len(cells) == limit else upto, rows
+    return upto, rows
 
 
 def _unflushed(

@@ -20,8 +20,10 @@ from typing import NamedTuple
 import msgspec
 
 from agent.store.key_index import RECORD
+from agent.store.log_blocks import update_log
 
 _SUMMED_CELLS = 20_000  # per statement
+_SWEPT_CELLS = 200_000  # per statement, whose lsns are held in memory
 _integers = msgspec.json.Decoder(list[int]).decode
 
 
@@ -156,10 +158,28 @@ def garbage(db: sqlite3.Connection) -> set[int]:
 def sweep(db: sqlite3.Connection, rows_max: int = 2**62) -> None:
     """Delete up to `rows_max` rows of dropped runs, oldest run first."""
     for run in sorted(garbage(db)):
-        for table, key in (("totals", "member"), ("cells", "member, slot")):
-            rows = f"FROM {table} WHERE space = ?1"
-            last = f"SELECT {key} {rows} ORDER BY {key} LIMIT 1 OFFSET ?2"
-            if db.execute(f"DELETE {rows} AND ({key}) <= ({last})", (run, rows_max - 1)).rowcount:
-                return
-            rows_max -= db.execute(f"DELETE {rows}", (run,)).rowcount
+        rows_max -= _delete_first(db, "totals", "member", run, rows_max)
+        while rows_max:
+            count = min(rows_max, _SWEPT_CELLS)
+            (lsns,) = db.execute(
+                "SELECT json_group_array(iif(typeof(lsn) = 'integer', lsn, 0))"
+                " FROM (SELECT lsn FROM cells WHERE space = ? ORDER BY member, slot LIMIT ?)",
+                (run, count),
+            ).fetchone()
+            rows_max -= (deleted := _delete_first(db, "cells", "member, slot", run, count))
+            update_log(db, (), _integers(lsns))
+            if deleted < count:
+                break
+        if not rows_max:
+            return
         db.execute("DELETE FROM garbage WHERE run = ?", (run,))
+
+
+def _delete_first(db: sqlite3.Connection, table: str, key: str, run: int, count: int) -> int:
+    """Delete up to `count` rows of a run, in key order; returns how many."""
+    rows = f"FROM {table} WHERE space = ?1"
+    last = f"SELECT {key} {rows} ORDER BY {key} LIMIT 1 OFFSET ?2"
+    return (
+        db.execute(f"DELETE {rows} AND ({key}) <= ({last})", (run, count - 1)).rowcount
+        or db.execute(f"DELETE {rows}", (run,)).rowcount
+    )

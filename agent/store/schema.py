@@ -7,8 +7,8 @@
     run_keys the hashes of the idempotency keys in a run: key_index.py
     garbage  dropped runs whose rows are still to be deleted
     cells    the replicated state, by key; lsn = the local change that made this value,
-             print = its fingerprint, so that a value that decays is found.
-             Its index `log` has the cells in the order of their changes
+             print = its fingerprint, which detects corruption
+    log_blocks, log_stale  the keys of the cells in the order of their lsns: log_blocks.py
     totals   (space, member) -> score, for members whose score is more than one counter slot
     vv       version vector: incarnation -> seq
     seen     incarnation -> the greatest seq of any row that was here, claimed or not
@@ -34,6 +34,7 @@ from agent.crdt.fingerprint import fingerprint
 from agent.errors import StoreError
 from agent.store.archive import Progress, in_silence
 from agent.store.key_index import rebuild_hashes
+from agent.store.log_blocks import rebuild_log
 from agent.store.runs import Sums, counted_sums
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ APPLICATION_ID = 0x544C5247  # "TLRG", in the file's header
 MIGRATIONS = "tallyring"  # their name in `_sqlite_migrations`
 PAGE_BYTES = 4096  # measured against 1024: see ADR 5
 CACHE_KIB = 4 * 1024  # per connection; the operating system caches the rest
-FLUSH_CACHE_KIB = 192 * 1024  # for the lsn index, which a flush updates in random order
+FLUSH_CACHE_KIB = 32 * 1024  # a flush writes in key order, so it needs few pages twice
 CHECKPOINT_WAIT_MS = 1_000  # for readers of older pages
 WAL_PAGES = 4000  # checkpoint when the WAL holds this many pages: 16 MiB
 BUSY_MS = 60_000
@@ -146,6 +147,11 @@ CREATE INDEX runs ON spaces (space);
 CREATE TABLE run_keys (run INTEGER PRIMARY KEY, checksum INTEGER NOT NULL, hashes BLOB NOT NULL);
 CREATE TABLE garbage (run INTEGER PRIMARY KEY)
 """,
+    # Blocks of keys replace the index `log`, which `upgrade` copies and drops. No cell moves.
+    "log_blocks": """
+CREATE TABLE log_blocks (number INTEGER PRIMARY KEY, size INTEGER NOT NULL, entries BLOB NOT NULL);
+CREATE TABLE log_stale (number INTEGER PRIMARY KEY, bitmap BLOB NOT NULL)
+""",
 }
 
 # Derived from the tables above. They are no migration, so that older versions still open the file,
@@ -173,6 +179,9 @@ def upgrade(db: sqlite_utils.Database, version: str, progress: Progress = in_sil
     elif version == "runs":
         # The root is kept, so a recount still notices cells that were lost before the upgrade.
         summarize_runs(connection, progress)
+    elif version == "log_blocks":
+        rebuild_log(connection, progress)
+        connection.execute("DROP INDEX log")
     progress(version, 1, 1)
 
 
@@ -377,9 +386,9 @@ def _versions_of(connection: sqlite3.Connection, path: Path) -> set[str]:
 def _check_room(path: Path, versions: set[str]) -> None:
     """Raise StoreError unless the disk has room for the pending migrations."""
     size = path.stat().st_size
-    # Key hashes take 4 bytes per record of over 100, in the write-ahead log and again in the file.
-    # Earlier migrations write an index of all cells.
-    needed = 2**20 + (size // 10 if "journal" in versions else size)
+    # The log's blocks and its overwritten index pass through the write-ahead log, and the blocks
+    # extend the file. Before the migration "journal", that index has to be written first.
+    needed = 2**20 + size * (1 if "journal" in versions else 2)
     free = shutil.disk_usage(path.parent).free
     if free < needed:
         raise StoreError(

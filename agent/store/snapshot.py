@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any
 
@@ -37,6 +37,7 @@ from agent.replica.membership import Ring, unpack_retirement
 from agent.replica.state import ASIDE_KEPT_MAX, State, WorkingSet
 from agent.shards import shard_in
 from agent.store.key_index import KeyIndex
+from agent.store.log_blocks import Entry, blocks_after
 from agent.store.lookup import (
     BLOB,
     CELLS,
@@ -51,34 +52,14 @@ from agent.store.lookup import (
 )
 from agent.store.memtable import Version, View
 from agent.store.own_spaces import intact_rows, load_bans, load_erasures
-from agent.store.runs import Runs
+from agent.store.stored_log import logged_cells
 from agent.store.tables import Cell, Tables, find_cell
 from agent.store.total_fold import add_up
 from agent.store.working_set import load
 
-_COLUMNS = "SELECT c.lsn, c.space, c.member, c.slot, c.major, c.minor, c.body, c.inc, c.seq"
-_ABOVE = "WHERE c.lsn > ? ORDER BY c.lsn LIMIT ?"
-_LOG = f"{_COLUMNS}, c.print FROM cells AS c INDEXED BY log {_ABOVE}"
-_CHANGES = (
-    f"{_COLUMNS}, t.score, t.reached_ms, t.rose, t.slots FROM cells AS c INDEXED BY log"
-    f" LEFT JOIN totals AS t ON t.space = c.space AND t.member = c.member {_ABOVE}"
-)
 _KEPT = "SELECT member, score, reached_ms, rose, slots FROM totals WHERE space = ?"
 
 COUNTED_AT_ONCE = 250  # members in one statement
-
-
-class _Spaces(dict[int, bytes | None]):
-    """The space of each run, read on first use; None for a dropped run."""
-
-    def __init__(self, runs: Runs) -> None:
-        super().__init__()
-        self._runs = runs
-
-    def __missing__(self, run: int) -> bytes | None:
-        row = self._runs.db.execute("SELECT space FROM spaces WHERE id = ?", (run,)).fetchone()
-        self[run] = None if row is None or run in self._runs.dropped else row[0]
-        return self[run]
 
 
 def _is_superseded(newest: Version | None, lsn: int) -> bool:
@@ -161,14 +142,13 @@ class SqliteSnapshot(Tables):
 
     def _log(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, bool]]:
         """As `log_after`, each with whether its value follows from a record."""
-        spaces, found = _Spaces(self._runs), 0
-        for at, run, *rest, mark in self._db.execute(_LOG, (lsn, limit)) if self._old(lsn) else ():
+        found = 0
+        for at, row, mark in logged_cells(self._runs, self._stored_entries(lsn, limit)):
             found += 1
-            if (space := spaces[run]) is None:
+            if row is None:
                 yield at, None, False
                 continue
-            row = checked(row_of((space, *rest)), mark)
-            version = self._view.cell(row[:3])
+            version = self._view.cell(checked(row, mark)[:3])
             is_implied = version is not None and version.implied
             yield at, None if _is_superseded(version, at) else row, is_implied
         for at, key, version in islice(
@@ -180,13 +160,12 @@ class SqliteSnapshot(Tables):
 
     def changes_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, Total | None]]:
         """As `log_after`, with the member's total for cells of tallied kinds."""
-        spaces, found = _Spaces(self._runs), 0
-        for at, run, *rest in self._db.execute(_CHANGES, (lsn, limit)) if self._old(lsn) else ():
+        found, entries = 0, self._stored_entries(lsn, limit)
+        for at, row, columns in logged_cells(self._runs, entries, with_totals=True):
             found += 1
-            if (space := spaces[run]) is None:
+            if row is None:
                 yield at, None, None
                 continue
-            row = row_of((space, *rest[:7]))
             kind = row[2][0]
             newer = self._view.total(row[:2])
             if _is_superseded(self._view.cell(row[:3]), at) or not is_row(row):
@@ -195,8 +174,8 @@ class SqliteSnapshot(Tables):
                 yield at, row, None
             elif newer is not None:
                 yield at, row, newer.total
-            elif rest[7] is not None:
-                total = intact_total(rest[7:])
+            elif columns is not None:
+                total = intact_total(columns)
                 yield at, None if total is None else row, total
             elif kind in COUNTER_KINDS:  # its only tallied cell: see agent.crdt.total.Total
                 yield at, row, contribution(kind, row[3:6])
@@ -213,8 +192,9 @@ class SqliteSnapshot(Tables):
             else:
                 yield at, version.row(key[0]), None
 
-    def _old(self, lsn: int) -> bool:
-        return lsn < self._tables_lsn
+    def _stored_entries(self, lsn: int, limit: int) -> Iterator[Entry]:
+        blocks = blocks_after(self._db, lsn) if lsn < self._tables_lsn else ()
+        return islice(chain.from_iterable(blocks), limit)
 
     # --- spaces ---------------------------------------------------------------------------------
 

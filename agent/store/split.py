@@ -30,6 +30,7 @@ from agent.store.final_list import chunk_count, rows_in, unpaced
 from agent.store.identity import Identity
 from agent.store.list_folder import ListFolder, lists_folder
 from agent.store.lock import DATABASE, give, make_folder, sync_folder
+from agent.store.log_blocks import rebuild_log
 from agent.store.old_lists import old_chunk, old_copies, old_spaces
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
@@ -162,6 +163,7 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int, factor: 
     connection.execute(f"DELETE FROM totals WHERE {_OF_BOARDS} AND NOT is_mine(member)")  # noqa: S608
     forget_empty(connection, Tables(connection).spaces())
     sweep(connection)
+    rebuild_log(connection)
     sums = summarize_runs(connection)
     connection.execute("UPDATE state SET root = ?, cells = ?, facts = ?", sums)
     connection.execute("COMMIT")

@@ -54,6 +54,7 @@ from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unuse
 from agent.store.key_index import KeyIndex
 from agent.store.list_folder import ListFolder, lists_folder
 from agent.store.lock import file_ids, flush_lock
+from agent.store.log_blocks import purge_log
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
@@ -131,7 +132,7 @@ class SqliteStore:
         self._committing, self._viewing = threading.RLock(), threading.Lock()
         self._tables = ThreadPoolExecutor(1, "tallyring-tables")
         self._flusher: subprocess.Popen[bytes] | None = None
-        self._ends = self._is_closed = self._is_vacuuming = False
+        self._ends = self._is_closed = self._is_vacuuming = self._is_interrupted = False
         with ExitStack() as on_failure:
             self._db = open_writer(path, _migration_log(path))
             on_failure.callback(self._db.close)
@@ -317,7 +318,7 @@ class SqliteStore:
             if self._is_vacuuming:
                 spent_s = time.monotonic() - self._vacuum_began
                 self._vacuum_needs_s = VACUUM_TIME_GROWTH * max(spent_s, self._vacuum_needs_s)
-                self._db.interrupt()  # it takes minutes, and is tried again
+                self._interrupt_vacuum()  # it can take minutes, and is retried later
             self._tables.submit(self._flush).result()
         if self._memtable.size > MEMTABLE_BYTES_MAX and not self.tables_are_reserved:
             with self._committing:
@@ -551,11 +552,20 @@ class SqliteStore:
         self.flush()
         remove_unused(self.path)
 
+        def check_interrupt(*_progress: object) -> None:
+            if self._is_interrupted:  # SQLite forgets an interrupt between two statements
+                raise sqlite3.OperationalError("interrupted")
+
         def run() -> bool:
+            self._is_interrupted = False
             self._vacuum_began, self._is_vacuuming = time.monotonic(), True
             try:
-                sweep(self._db)
+                with self._db:
+                    self._db.execute("BEGIN IMMEDIATE")
+                    sweep(self._db)
+                    purge_log(self._db, check_interrupt)
                 self._checkpoint_if_due()
+                check_interrupt()
                 self._db.execute("VACUUM")
                 self._vacuum_needs_s = 0.0
                 return self._truncate_wal()
@@ -563,6 +573,10 @@ class SqliteStore:
                 self._is_vacuuming = False
 
         return self._tables.submit(run).result()
+
+    def _interrupt_vacuum(self) -> None:
+        self._is_interrupted = True
+        self._db.interrupt()
 
     def truncate_wal(self) -> bool:
         """Empty the write-ahead log; returns False if a reader still needs it."""
@@ -730,7 +744,7 @@ class SqliteStore:
         """
         self._ends = True  # and no event loop waits for the thread
         if self._is_vacuuming:
-            self._db.interrupt()
+            self._interrupt_vacuum()
         self.flush()
         with self._committing:
             if self._journal is not None and not self._journal.segment.is_empty:

@@ -132,7 +132,7 @@ def test_only_the_spaces_of_a_part_of_the_log_are_read(on_disk: SqliteBench) -> 
     snapshot._db.set_trace_callback(asked.append)
     assert len(list(snapshot.changes_after(0, 3))) == 3
     assert len(list(snapshot.log_after(47, 30))) == 3
-    assert len(asked) == 2 + 3 + 3
+    assert sum("FROM spaces" in statement for statement in asked) == 3 + 3
     snapshot._db.set_trace_callback(None)
 
 
