@@ -1,7 +1,7 @@
-"""Committer: runs batches of operations over a store, one transaction after the other.
+"""Committer: runs batches of operations on a store, as consecutive transactions.
 
-One transaction: load what it reads, apply it (pure), commit the outcome. There is no clock and no
-thread here; the simulator drives a `Committer` with a store in memory.
+A transaction loads what its operations read, applies them without I/O, and commits the outcome.
+This module has no clock or thread, so the simulator can run it on a store in memory.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ class Commit(msgspec.Struct):
     """The result of a batch.
 
     state: the durable state after it.
-    answers: one for each operation, in order; errors are answers too.
+    answers: the result or error of each operation, in order.
     own: whether this agent's own cells changed (then its peers are notified).
     rows: how many cells changed.
     cells: how many cells there are.
     outcomes: the transactions that changed cells.
     failures: why transactions failed, if any did.
-    damaged: cells that were found not to hold what was written to them.
-    replaced: why this batch replaced the incarnation by a new one; None if it did not.
-    mended: whether damaged cells were replaced or deleted, which is in no outcome.
+    damaged: cells that were found to be corrupt.
+    replaced: why this batch started a new incarnation; None if it did not.
+    mended: whether corrupt cells were replaced or deleted; no outcome shows that.
     """
 
     state: State
@@ -59,13 +59,14 @@ class Commit(msgspec.Struct):
 
 
 class Committer:
-    """Runs batches over a store.
+    """Runs batches on a store.
 
-    An incarnation that a peer knows more of than the store is *retired*: it is never written again.
-    The next change of this agent's own, or the discovery itself, begins a new one first.
+    If a peer has writes of this agent's incarnation that the store lacks, the incarnation is
+    *retired*: writing as it again would reuse sequence numbers. A new one starts when that is
+    discovered, or at the latest before the next local write.
 
     Args:
-        store: opened, and its process begun.
+        store: an open store, after its `begin`.
         new_identity: (now in ms, the newest known incarnation) -> (a new one, a new log id).
         records_max: the limit of idempotency records within their retention.
     """
@@ -82,7 +83,7 @@ class Committer:
         self.state = store.state()
         self._live_keys = LiveKeys(self.state, store.record_counts(), store.index_keys)
         self.disk_low = ""  # why new keys are rejected, if they are; any thread may set it
-        # Where the incarnation was retired, the log was renewed when this process began.
+        # If the incarnation was retired at startup, the log already got a new id then.
         self._log_is_new = bool(self.state.retired_because)
 
     @property
@@ -93,12 +94,12 @@ class Committer:
     def run(self, operations: Sequence[Operation], now_ms: int) -> Commit:
         """Apply operations in order and make them durable, in as few transactions as possible.
 
-        If the store refuses a transaction, its operations are answered with an error, nothing of
-        them is stored, and the next transactions go on.
+        If the store rejects a transaction, its operations get an error and store nothing. The
+        following transactions still run.
 
         Raises:
-            StoreError: it is unknown what of these operations was stored, or the file is damaged:
-                this process must end.
+            StoreError: it is unknown which operations were stored, or the file is corrupt. The
+                process must exit.
         """
         commit = Commit(self.state, [])
         for transaction in _transactions(operations):
@@ -117,28 +118,28 @@ class Committer:
     def _run_or_fail(
         self, commit: Commit, operations: Sequence[Operation], now_ms: int
     ) -> Sequence[Answer]:
-        """Run one transaction, and begin a new incarnation where the old one is retired."""
+        """Run one transaction, and start a new incarnation if the current one is retired."""
         before = self.state
         try:
             if before.retired_because and any(each.writes(before) for each in operations):
-                self._renew(commit, now_ms)
+                self._start_incarnation(commit, now_ms)
             answers = self._run_transaction(commit, operations, now_ms)
             discovered = not before.retired_because or self._retires(operations[0])
             if self.state.retired_because and discovered:
-                self._renew(commit, now_ms)
+                self._start_incarnation(commit, now_ms)
         except _RetiredMeanwhile:
             alone = (self._run_or_fail(commit, [each], now_ms) for each in operations)
             return [answer for answers in alone for answer in answers]
         except DamagedCell as error:
             failure = self._failure(commit, error)
             hit = [self._reads(each, error.key, now_ms) for each in operations]
-            if not any(hit):  # it was met later
+            if not any(hit):  # the cell is in no operation's read set
                 return [copy_of(failure) for _ in operations]
             left = [each for each, is_hit in zip(operations, hit, strict=True) if not is_hit]
             others = iter(self._run_or_fail(commit, left, now_ms) if left else ())
             return [copy_of(failure) if is_hit else next(others) for is_hit in hit]
         except (sqlite3.Error, OSError, OverflowError) as error:
-            # An overflow: nothing that a peer sends may end an agent (boards/possible.py).
+            # OverflowError: no value from a peer may crash an agent (boards/possible.py).
             failure = self._failure(commit, error)
             return [copy_of(failure) for _ in operations]
         finally:
@@ -158,21 +159,21 @@ class Committer:
     def _run_transaction(
         self, commit: Commit, operations: Sequence[Operation], now_ms: int
     ) -> Sequence[Answer]:
-        """Run one transaction and note in `commit` what it did; returns its answers."""
+        """Run one transaction and record its effects in `commit`; returns its results."""
         match operations[0]:
             case Mend() as mend:
-                if self.state.inc in mend.lost:  # first: a mended cell gives no reason for it
+                if self.state.inc in mend.lost:  # first, because the repair removes the evidence
                     detail = "one of its cells was lost to corruption"
                     retirement = RetireIncarnation(self.state.inc, Cause.BEHIND, detail)
                     self._run_transaction(commit, [retirement], now_ms)
-                return [self._mend(commit, mend)]
+                return [self._repair(commit, mend)]
             case MarkUnchanged() as mark:
                 return [not mark.is_outdated(self.state) and self._store.mark_unchanged(mark)]
             case DropSpaces(spaces):
                 cells = self._store.drop_spaces([*filter(self.state.marks.collects, spaces)])
                 self.state = self.state.updated(records=self._store.state().records)
                 return [Merged(True, cells)]
-            case CountedWrite() as counted if not self._holds(counted):
+            case CountedWrite() as counted if not self._is_still_valid(counted):
                 operations = [counted.write]
             case _:
                 pass
@@ -199,46 +200,46 @@ class Committer:
         return outcome, answers
 
     def count(self, write: Write, snapshot: SqliteSnapshot, now_ms: int) -> Operation:
-        """Count a write over a snapshot, on any thread, for the writer to take over.
+        """Apply a write to a snapshot, on any thread, so that the writer only has to commit it.
 
-        Close to a limit on keys it is returned uncounted: only the writer knows what has expired.
+        Near the key limit it is returned unchanged, because only the writer knows what expired.
 
         Raises:
             Refused
-            DamagedCell, sqlite3.Error: it can't be counted so.
+            DamagedCell, sqlite3.Error: the snapshot cannot be read.
         """
         if snapshot.state.records_left(self._records_max) < write.cost:
             return write
         return counted(write, snapshot.state, snapshot.load, now_ms, self._records_max)
 
-    def _holds(self, write: CountedWrite) -> bool:
+    def _is_still_valid(self, write: CountedWrite) -> bool:
         changed = self._store.changed_after(write.state.lsn)
         return changed is not None and write.holds(self.state, changed, self._records_max)
 
-    # --- what is rare ----------------------------------------------------------------------
+    # --- retirement and repair-------------------------------------------------------------
 
     def _check_retired(self, operations: Sequence[Operation], after: State) -> None:
-        """Refuse to store what would be written as an incarnation that is to be retired."""
+        """Reject an outcome that writes as an incarnation that it also retires."""
         if len(operations) > 1 and any(each.writes(self.state) for each in operations):
             raise _RetiredMeanwhile
         if after.seq != self.state.seq:
-            # What follows from a chunk would have a number that was used already.
+            # A change derived from the chunk would reuse a sequence number.
             self.state = self.state.updated(retired_because=after.retired_because)
             raise _RetiredMeanwhile
 
     def _retires(self, operation: Operation) -> bool:
         return isinstance(operation, RetireIncarnation) and operation.inc == self.state.inc
 
-    def _renew(self, commit: Commit, now_ms: int) -> None:
-        """Begin a new incarnation and a new log."""
+    def _start_incarnation(self, commit: Commit, now_ms: int) -> None:
+        """Start a new incarnation and a new log."""
         commit.replaced = self.state.retired_because
         inc, log_id = self._new_identity(now_ms, self.state.ring.newest_inc(self.state.agent))
-        if self._log_is_new:  # and the token and Redis name it: the next start would renew it again
+        if self._log_is_new:  # keep it: the token and Redis already refer to it
             log_id, self._log_is_new = self.state.log, False
         self._run_transaction(commit, [NewIncarnation(inc, log_id)], now_ms)
 
-    def _mend(self, commit: Commit, operation: Mend) -> Answer:
-        """Put rows in the place of damaged cells, and read the state anew."""
+    def _repair(self, commit: Commit, operation: Mend) -> Answer:
+        """Replace corrupt cells, and reload the state."""
         before = self.state
         rows = [row for row in operation.rows if is_possible(row)]
         changed = self._store.mend(rows, operation.correction)
@@ -248,10 +249,10 @@ class Committer:
         return Merged(True, changed)
 
     def _failure(self, commit: Commit, error: Exception) -> Refused:
-        """The answer to the operations of a transaction that failed: nothing of them is stored.
+        """The error for the operations of a failed transaction, which stored nothing.
 
         Raises:
-            StoreError: the file is damaged, and no retry helps; says what to do.
+            StoreError: the file is corrupt, so a retry cannot help.
         """
         damage = self._store.damage(error) if isinstance(error, sqlite3.Error) else None
         if damage is not None:
@@ -264,15 +265,15 @@ class Committer:
 
 
 class _RetiredMeanwhile(Exception):
-    """A chunk shows that the incarnation is to be retired, in a transaction that writes as it.
+    """A peer's chunk retires the incarnation, in a transaction that also writes as it.
 
-    Nothing of it was stored. Its operations are transactions of their own instead, so that those
-    behind the chunk are written as the next incarnation.
+    Nothing was stored. Each operation is retried in its own transaction, so that those after the
+    chunk write as the next incarnation.
     """
 
 
 def _transactions(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
-    """Cut a batch so that the operations of each transaction meet one catalog."""
+    """Split a batch so that all operations of a transaction see the same catalog."""
     together: list[Operation] = []
     for operation in operations:
         if operation.alone:
@@ -290,7 +291,7 @@ class Store(Protocol):
     """The contract of a store, in SQLite or in memory."""
 
     def damage(self, error: sqlite3.Error) -> StoreError | None:
-        """The error to end with if the file is damaged for good, else None."""
+        """The error to exit with if the file is corrupt; otherwise None."""
 
     @property
     def cells(self) -> int:
@@ -306,24 +307,24 @@ class Store(Protocol):
         """How many records each space has. Called before the first commit."""
 
     def index_keys(self, added: Collection[bytes], removed: Collection[bytes]) -> None:
-        """Note which buckets local writes search from now on, and which they no longer do."""
+        """Change the set of key buckets that local writes search."""
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
-        """The cells that have changed above an lsn; None where that is not known."""
+        """The cells that have changed above an lsn; None if that is unknown."""
 
     def commit(self, before: State, outcome: Outcome) -> None:
-        """Make an outcome durable, all of it or nothing.
+        """Make an outcome durable, atomically.
 
         Raises:
             OSError, OverflowError, sqlite3.Error: nothing was stored.
-            StoreError: it is unknown whether it was stored: this process must end.
+            StoreError: it is unknown whether it was stored. The process must exit.
         """
 
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces durably, as `commit` does; returns how many cells they had."""
 
     def mend(self, rows: Sequence[Row], correction: Correction | None) -> int:
-        """Put rows in the place of damaged cells, and correct sums, as one transaction."""
+        """Replace corrupt cells with rows and correct sums, in one transaction."""
 
     def mark_unchanged(self, mark: MarkUnchanged) -> bool:
         """Record that a window's live standings are those of a list."""

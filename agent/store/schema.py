@@ -1,8 +1,8 @@
 """SQLite schema: defines the tables, migrations and settings of the file.
 
-    state    one row: who this agent is, and the numbers that must never repeat;
-             commits = the newest one of the journal (journal.py) that is in these tables;
-             0 before the first process that has a journal
+    state    one row: this agent's identity, and the numbers that must never repeat;
+             commits = the newest journal commit (journal.py) that these tables include,
+             or 0 if no process has had a journal yet
     spaces   one row per run of a space (runs.py): its id, which keeps keys short, and its sums
     run_keys the hashes of the idempotency keys in a run: key_index.py
     garbage  dropped runs whose rows are still to be deleted
@@ -11,15 +11,15 @@
     log_blocks, log_stale  the keys of the cells in the order of their lsns: log_blocks.py
     totals   (space, member) -> score, for members whose score is more than one counter slot
     vv       version vector: incarnation -> seq
-    seen     incarnation -> the greatest seq of any row that was here, claimed or not
+    seen     incarnation -> the highest seq ever received, even if `vv` does not cover it
     fences   incarnation -> its newest known process
-    cursors  how far each log of a peer has been read
+    cursors  the read position in each peer's log
     finals   the lists of final standings that the live cells have equalled: finals.py
     final_chunks  the rows of lists that older versions stored here, until their conversion
     final_feed    the order in which this agent has listed final standings: final_feed.py
 
-Migrations are those of sqlite-utils: `sqlite-utils schema tallyring.db` and `sqlite-utils rows
-tallyring.db cells` inspect a file that is in use.
+sqlite-utils runs the migrations. `sqlite-utils schema tallyring.db` and `sqlite-utils rows
+tallyring.db cells` can inspect a file that is in use.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ WAL_PAGES = 4000  # checkpoint when the WAL holds this many pages: 16 MiB
 BUSY_MS = 60_000
 SQLITE_MIN = (3, 34)
 
-# By name, what each migration executes. The result of a released one never changes.
+# The statements of each migration, by name. The result of a released one must never change.
 VERSIONS = {
     "cells_log_totals": """
 CREATE TABLE state (
@@ -79,7 +79,7 @@ CREATE TABLE totals (
 CREATE TABLE vv (inc INTEGER PRIMARY KEY, seq INTEGER NOT NULL);
 CREATE TABLE cursors (agent TEXT PRIMARY KEY, log INTEGER NOT NULL, lsn INTEGER NOT NULL);
 """,
-    # Columns that detect copies of a file and damaged cells; see `_add_fingerprints`.
+    # Columns that detect copies of a file and corrupt cells; see `_add_fingerprints`.
     "identity_and_fingerprints": """
 ALTER TABLE state ADD COLUMN nonce INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE state ADD COLUMN clean INTEGER NOT NULL DEFAULT 0;
@@ -96,13 +96,13 @@ ALTER TABLE logs RENAME TO cursors;
 CREATE TABLE buckets (id INTEGER PRIMARY KEY, print INTEGER NOT NULL, cells INTEGER NOT NULL);
 INSERT INTO seen SELECT inc, max(seq) FROM cells GROUP BY inc
 """,
-    # How many records are stored: at a bound of them, entries with keys are refused. Older versions
-    # stored cells of kinds that they did not know, too.
+    # The number of idempotency records, which has a limit. Older versions may have some too,
+    # because they stored cells of unknown kinds.
     "windows_and_facts": """
 ALTER TABLE state ADD COLUMN facts INTEGER NOT NULL DEFAULT 0;
 UPDATE state SET facts = (SELECT count(*) FROM cells WHERE substr(slot, 1, 1) = x'46')
 """,
-    # Certified standings: rows of their own, as live cells go on changing.
+    # Certified standings need their own rows, because live cells continue to change.
     "finals_of_windows": """
 CREATE TABLE finals (
     space BLOB NOT NULL, hash BLOB NOT NULL, members INTEGER NOT NULL, late INTEGER NOT NULL,
@@ -113,7 +113,7 @@ CREATE TABLE final_chunks (
     UNIQUE (space, hash, number)
 )
 """,
-    # The log becomes an index of the cells; `commits` counts those of the journal.
+    # The log becomes an index of the cells; `commits` counts the journal's commits.
     # `state` is rebuilt because DROP COLUMN requires SQLite 3.35.
     "journal": """
 DROP TABLE log;
@@ -154,8 +154,8 @@ CREATE TABLE log_stale (number INTEGER PRIMARY KEY, bitmap BLOB NOT NULL)
 """,
 }
 
-# Derived from the tables above. They are no migration, so that older versions still open the file,
-# its backups and its snapshots. Version 0.3 kept the indexes of final standings here.
+# Derived from the tables above. They are created outside the migrations, because older versions
+# can ignore them. Version 0.3 kept the indexes of final standings here.
 DERIVED = """
 DROP TRIGGER IF EXISTS delete_final_index;
 DROP TABLE IF EXISTS final_index;
@@ -215,7 +215,7 @@ def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silen
 
 
 def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connection:
-    """A connection that writes the tables. Creates and migrates the file.
+    """Open a connection that writes the tables, after creating or migrating the file.
 
     Raises:
         StoreError: the file is not Tallyring's, is newer than this version, or can't be opened.
@@ -235,8 +235,8 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
                 if versions:
                     _check_room(path, versions)
                 _migrate(connection, progress if versions else in_silence)
-            if what := _misread(connection):
-                raise StoreError(f"{path}: is corrupt ({what}): {ELSEWHERE}")
+            if problem := _find_wrong_type(connection):
+                raise StoreError(f"{path}: is corrupt ({problem}): {ELSEWHERE}")
             connection.executescript(f"BEGIN; {DERIVED}; COMMIT")
             on_failure.pop_all()
             return connection
@@ -258,7 +258,7 @@ def _check_library() -> None:
 
 
 def open_flusher(path: Path) -> sqlite3.Connection:
-    """As `open_writer`, of a file that an agent has opened already."""
+    """Open a writing connection to a file that an agent has already opened and migrated."""
     connection = sqlite3.connect(
         f"{path.resolve().as_uri()}?mode=rw", uri=True, isolation_level=None
     )
@@ -291,11 +291,11 @@ def _set_up(connection: sqlite3.Connection) -> None:
     connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
     connection.execute(f"PRAGMA journal_size_limit = {4 * WAL_PAGES * PAGE_BYTES}")
     connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-    # What was erased is overwritten: no measurable cost in CPU, see ADR 5.
+    # Overwrite deleted content. This has no measurable CPU cost: see ADR 5.
     connection.execute("PRAGMA secure_delete = ON")
 
 
-# What is read into memory, by its type. A cell has its fingerprint.
+# The columns that are loaded at startup, by type. Cells are checked by their fingerprints.
 TEXTS = {"state": "burnt", "cursors": "agent"}
 NUMBERS = {
     "state": "inc log boot nonce clean seq lsn hlc cells root complete facts commits",
@@ -307,10 +307,10 @@ NUMBERS = {
 }
 
 
-def _misread(connection: sqlite3.Connection) -> str:
-    """Names a column with a value of a wrong type; empty if there is none.
+def _find_wrong_type(connection: sqlite3.Connection) -> str:
+    """Describe a table that has a value of the wrong type; empty if there is none.
 
-    SQLite takes any value in any column, so one flipped bit can turn a number into something else.
+    SQLite accepts any value in any column, so one flipped bit can change a value's type.
     """
     for kind, tables in (("integer", NUMBERS), ("text", TEXTS)):
         for table, columns in tables.items():
@@ -333,16 +333,16 @@ REMEDIES = {
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Whether the file itself is damaged, so that no retry helps."""
+    """Whether the file itself is corrupt, so that a retry cannot help."""
     code: int = getattr(error, "sqlite_errorcode", 0)
     return code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def damage(error: sqlite3.Error, remedy: str = ELSEWHERE) -> str:
-    """A sentence for operators: what is wrong with a file, and what to do.
+    """Describe an error and its remedy for operators.
 
     Args:
-        remedy: what to do where the file is damaged.
+        remedy: what to do if the file is corrupt.
     """
     if not is_damage(error):
         code: int = getattr(error, "sqlite_errorcode", 0)
@@ -351,7 +351,7 @@ def damage(error: sqlite3.Error, remedy: str = ELSEWHERE) -> str:
 
 
 def open_reader(path: Path) -> sqlite3.Connection:
-    """A connection that only reads."""
+    """Open a read-only connection."""
     connection = sqlite3.connect(
         f"{path.resolve().as_uri()}?mode=ro",
         uri=True,
@@ -365,7 +365,7 @@ def open_reader(path: Path) -> sqlite3.Connection:
 
 
 def _versions_of(connection: sqlite3.Connection, path: Path) -> set[str]:
-    """The migrations that a file has had.
+    """Return the migrations that were applied to a file.
 
     Raises:
         StoreError: it is not Tallyring's, or newer than this version.
@@ -398,7 +398,7 @@ def _check_room(path: Path, versions: set[str]) -> None:
 
 
 def _migrate(connection: sqlite3.Connection, progress: Progress) -> None:
-    import sqlite_utils  # noqa: PLC0415 -- it takes longer than the backup of a small file
+    import sqlite_utils  # noqa: PLC0415 -- importing it takes longer than a small backup
 
     migrations = sqlite_utils.Migrations(MIGRATIONS)
     for version in VERSIONS:
