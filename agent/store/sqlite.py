@@ -1,9 +1,9 @@
-"""SQLite store: commits to a journal, answers from memory, writes tables later.
+"""SQLite store: commits to a journal, reads from memory, and writes the tables later.
 
-It is a log-structured merge tree on SQLite (O'Neil et al., 1996). A commit is one record at the end
-of the journal (journal.py), durable before it is answered; what it changed is in a memtable
-(memtable.py) until a flush (flush.py) has brought it into the tables. One thread commits. Another
-one does whatever writes the tables, one job after the other.
+It is a log-structured merge tree on SQLite (O'Neil et al., 1996). A commit appends one record to
+the journal (journal.py) and syncs it before it is acknowledged. Its changes stay in a memtable
+(memtable.py) until a flush (flush.py) has written them to the tables. One thread commits. Another,
+the tables' thread, runs every job that writes the tables, one at a time.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of
 SMALL_BYTES_MAX = 2**20
 SERVING_DIVISOR = 16
 FLUSHER_NICE = 5  # set by the agent, so that it also covers the child's imports
-# A flush beside this process that takes longer is given up: a full memtable takes some seconds.
+# The flush process is killed if a flush takes longer. A full memtable normally takes seconds.
 FLUSH_S = 300.0
 VACUUM_WAIT_S = 2.0  # after that, a reader of the feed is better served by another region
 RESERVED_S = 1.0  # at most, for an operation to get from `tables_written` to the writer thread
@@ -99,9 +99,9 @@ STORE_FAILED = 2  # the exit code, as for a StoreError
 
 
 class _Sealed(NamedTuple):
-    """What is to be flushed next: a memtable, and the journal segment with the same commits.
+    """A memtable that waits for its flush, and the journal segment with the same commits.
 
-    view: the state after the newest of them.
+    view: the state after the newest of those commits.
     """
 
     memtable: Memtable
@@ -110,13 +110,12 @@ class _Sealed(NamedTuple):
 
 
 class SqliteStore:
-    """An agent's SQLite file with its journal. Created with its identity if it is new.
+    """An agent's SQLite file and its journal. A new file is created with the given identity.
 
-    What the last process left in the journal is in the tables when this returns. Nothing is written
-    before `begin` has counted the process that writes.
+    Opening replays the previous process's journal into the tables. Call `begin` before any write.
 
     Raises:
-        StoreError: the file is foreign, newer, damaged, or belongs to another agent or ring.
+        StoreError: the file is foreign, newer, corrupt, or belongs to another agent or ring.
     """
 
     def __init__(self, path: Path, identity: Identity) -> None:
@@ -128,11 +127,11 @@ class SqliteStore:
         self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
         self._deleted_lsn = -1  # of the newest commit that has deleted cells
         self._journal: Journal | None = None
-        # One commits or seals at a time; and for a moment one changes or takes the view.
+        # `_committing` serializes commits and sealing; `_viewing` briefly guards the view.
         self._committing, self._viewing = threading.RLock(), threading.Lock()
         self._tables = ThreadPoolExecutor(1, "tallyring-tables")
         self._flusher: subprocess.Popen[bytes] | None = None
-        self._ends = self._is_closed = self._is_vacuuming = self._is_interrupted = False
+        self._is_stopping = self._is_closed = self._is_vacuuming = self._is_interrupted = False
         with ExitStack() as on_failure:
             self._db = open_writer(path, _migration_log(path))
             on_failure.callback(self._db.close)
@@ -142,13 +141,13 @@ class SqliteStore:
                 self._wal = os.open(f"{path.resolve()}-wal", os.O_RDONLY)
                 on_failure.callback(os.close, self._wal)
                 self._ids = file_ids(path)
-                self._replay_beside()
-                # The last process' journal is kept until this one has its own.
-                self._trouble, self._former = recover(self._db, path)
-                if len(self._former) > 1:  # it ended during a flush, perhaps by a failed sync
+                self._replay_in_child()
+                # The previous process's journal is kept until this one has its own.
+                self._journal_problem, self._old_journal = recover(self._db, path)
+                if len(self._old_journal) > 1:  # it exited during a flush, perhaps unsynced
                     self._sync_unconfirmed()
-                if self._trouble:
-                    retired = pack_retirement(Retirement(Cause.BEHIND, self._trouble))
+                if self._journal_problem:
+                    retired = pack_retirement(Retirement(Cause.BEHIND, self._journal_problem))
                     self._db.execute("UPDATE state SET burnt = ?, complete = 0", (retired,))
                 self.view = view_of(self._db)
                 self._reader = open_reader(path)
@@ -169,12 +168,12 @@ class SqliteStore:
 
     @contextmanager
     def snapshot(self, reader: sqlite3.Connection) -> Iterator[SqliteSnapshot]:
-        """The newest state, read through a connection that does nothing else meanwhile."""
+        """The newest state, read through a connection that has no other user meanwhile."""
         while True:
             view = self.look()
             reader.execute("BEGIN")
             try:
-                # The tables may have gone on since the view was taken: then it is too old for them.
+                # Retry if a flush has moved the tables past the view.
                 if reader.execute("SELECT commits FROM state").fetchone()[0] <= view.number:
                     yield SqliteSnapshot(reader, view, self._index, self._stamps)
                     return
@@ -191,10 +190,10 @@ class SqliteStore:
         return self.view.cells
 
     def load(self, reads: ReadSet) -> WorkingSet:
-        """Read cells, totals and groups; None for those never written. For the thread that commits.
+        """Read cells, totals and groups; None for those never written. For the writer thread.
 
         Raises:
-            DamagedCell: a cell does not hold what was written to it.
+            DamagedCell: a cell is corrupt.
         """
         # No transaction is needed: a concurrent flush only writes what the view's memtables hide.
         with self._viewing:
@@ -210,10 +209,7 @@ class SqliteStore:
         self._tables.submit(self._index.select, self._db, added, removed)
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
-        """The cells that have changed above an lsn; None where that is unknown.
-
-        For the thread that commits.
-        """
+        """The cells that have changed above an lsn; None if unknown. For the writer thread."""
         if self._deleted_lsn >= lsn or not self.view.has_log_after(lsn):
             return None
         return (key for _, key, _ in self.view.log_after(lsn))
@@ -228,7 +224,7 @@ class SqliteStore:
 
         Raises:
             OSError, OverflowError, sqlite3.Error: nothing was changed.
-            StoreError: it is unknown whether it was stored: this process must end.
+            StoreError: it is unknown whether it was stored. The process must exit.
         """
         self._make_room()
         with self._committing:
@@ -307,10 +303,10 @@ class SqliteStore:
         return self._journal
 
     def _make_room(self) -> None:
-        """Have a full memtable flushed; wait while too much is in memory.
+        """Start the flush of a full memtable, and block while the memtables are too large.
 
         Raises:
-            OSError, StoreError, sqlite3.Error: it can't be flushed, and no more is taken.
+            OSError, StoreError, sqlite3.Error: the flush failed, so the commit is rejected.
         """
         size = sum([memtable.size for memtable in self.view.memtables])
         if size > MEMTABLES_MAX * MEMTABLE_BYTES_MAX:
@@ -339,10 +335,10 @@ class SqliteStore:
         return True
 
     def flush(self) -> None:
-        """Bring everything that was committed so far into the tables. From any thread.
+        """Write all commits so far to the tables. Any thread may call this.
 
         Raises:
-            OSError, StoreError, sqlite3.Error: it is in the journal, and will be flushed later.
+            OSError, StoreError, sqlite3.Error: they remain in the journal for a later flush.
         """
         self.flush_sealed()  # after a failure, one more memtable would not help
         with self._committing:
@@ -350,10 +346,10 @@ class SqliteStore:
         self._tables.submit(self._flush).result()
 
     def _seal(self) -> None:
-        """Begin the next memtable and the next segment of the journal.
+        """Start the next memtable and the next journal segment.
 
-        A segment with a commit that may be stored or not is left to the next process: the tables
-        would be ahead of what this one knows.
+        A segment that ends in a commit with an unknown outcome is left to the next process.
+        Flushing it could put the tables ahead of this process's state.
         """
         journal = self._journal
         if journal is None or journal.segment.is_empty or journal.is_uncertain:
@@ -362,9 +358,9 @@ class SqliteStore:
         try:
             journal.begin(self.view.number + 1)
         except OSError:
-            if not self._ends:
+            if not self._is_stopping:
                 raise
-            self._journal = None  # the folder is gone: all is written back to another one
+            self._journal = None  # the folder was removed; `copy_to` saves the data
         with self._viewing:
             newest = View(*self.view[:3])
             self._sealed.append(_Sealed(self._memtable, segment, newest))
@@ -372,7 +368,7 @@ class SqliteStore:
             self.view = self.view._replace(memtables=self._memtables())
 
     def _flush(self) -> None:
-        """Flush what is sealed. On the tables' thread."""
+        """Flush the sealed memtables. Runs on the tables' thread."""
         with self._viewing:
             sealed = list(self._sealed)
         if not sealed:
@@ -382,10 +378,10 @@ class SqliteStore:
         size = sum(each.memtable.size for each in sealed)
         if (
             size <= SMALL_BYTES_MAX // (SERVING_DIVISOR if is_serving() else 1)
-            or self._ends
-            or not self._flush_beside(parts, sealed[-1].view.number)
+            or self._is_stopping
+            or not self._flush_in_child(parts, sealed[-1].view.number)
         ):
-            self._flush_here(sealed)
+            self._flush_in_thread(sealed)
             self._checkpoint_if_due()
         for memtable, _, _ in sealed:  # the index must know their keys before they are released
             keyed = {space for space, its in memtable.spaces.items() if its.record_suffixes}
@@ -399,8 +395,8 @@ class SqliteStore:
         changes = sum(len(each.memtable.log) for each in sealed)
         log.debug("flushed", changes=changes, ms=round((time.monotonic() - began) * 1_000))
 
-    def _flush_here(self, sealed: Sequence[_Sealed]) -> None:
-        """Flush on this thread; from memory, where the journal can't be read."""
+    def _flush_in_thread(self, sealed: Sequence[_Sealed]) -> None:
+        """Flush on this thread, from the journal or, if that is unreadable, from memory."""
         newest, error = sealed[-1].view, "its last record is corrupt"
         if self._flushed_to() >= newest.number:  # by a process that did not confirm its sync
             self._sync_unconfirmed()
@@ -413,7 +409,7 @@ class SqliteStore:
             log.error("journal_unreadable", error=error, effect="none: flushed from memory")
             with self._db:
                 self._db.execute("BEGIN IMMEDIATE")
-                self._db.execute("UPDATE finals SET late = 1")  # those of lifted bans are not known
+                self._db.execute("UPDATE finals SET late = 1")  # only the journal lists lifted bans
                 write(self._db, _merged(sealed), _numbers(newest.state, newest.cells))
 
     def _flushed_to(self) -> int:
@@ -421,19 +417,19 @@ class SqliteStore:
         (commits,) = self._db.execute("SELECT commits FROM state").fetchone()
         return int(commits)
 
-    def _flush_beside(self, segments: Sequence[Segment], number: int) -> bool:
-        """Have another process flush: its work is in Python, and would take this one's turns.
+    def _flush_in_child(self, segments: Sequence[Segment], number: int) -> bool:
+        """Flush in a child process, so that the work does not hold this one's interpreter lock.
 
-        Returns whether the commits up to a number are durable in the tables. If not, the caller
-        flushes them itself: then an error there is raised here.
+        Returns whether the commits up to `number` are durable in the tables. If not, the caller
+        repeats the flush itself, which raises any persistent error.
         """
         if self._flusher is not None and self._flusher.poll() is not None:
-            self._end_flusher()
+            self._stop_flusher()
         if self._flusher is None:
             command = [sys.executable, "-m", "agent.store.flush", str(self.path), self._ids]
             try:
                 with flush_lock(self.path.parent) as lock:
-                    self._flusher = subprocess.Popen(  # noqa: S603 -- this program's own
+                    self._flusher = subprocess.Popen(  # noqa: S603 -- this program's module
                         command,
                         stdin=subprocess.PIPE,
                         stdout=subprocess.PIPE,
@@ -447,16 +443,16 @@ class SqliteStore:
             with suppress(OSError):  # systemd may not allow it
                 own = os.getpriority(os.PRIO_PROCESS, 0)
                 os.setpriority(os.PRIO_PROCESS, self._flusher.pid, own + FLUSHER_NICE)
-        told, said = self._flusher.stdin, self._flusher.stdout
-        assert told is not None
-        assert said is not None
-        with suppress(OSError):  # it has ended
-            told.write(json.dumps([str(segment.path) for segment in segments]).encode() + b"\n")
-            told.flush()
-            answers = poll()  # `select` takes no descriptor above 1023, as after many connections
-            answers.register(said, POLLIN)
-            if answers.poll(FLUSH_S * 1_000):
-                if (response := said.readline()) == SYNC_FAILED:
+        requests, responses = self._flusher.stdin, self._flusher.stdout
+        assert requests is not None
+        assert responses is not None
+        with suppress(OSError):  # it has exited
+            requests.write(json.dumps([str(segment.path) for segment in segments]).encode() + b"\n")
+            requests.flush()
+            poller = poll()  # `select` rejects descriptors above 1023
+            poller.register(responses, POLLIN)
+            if poller.poll(FLUSH_S * 1_000):
+                if (response := responses.readline()) == SYNC_FAILED:
                     self._exit_unsynced()
                 return response == DURABLE and self._flushed_to() >= number
             self._flusher.kill()
@@ -484,7 +480,7 @@ class SqliteStore:
             self._exit_unsynced()
 
     def _exit_unsynced(self) -> NoReturn:
-        """End this process as a crash would; see SyncFailed."""
+        """Exit as a crash would; see SyncFailed."""
         try:
             hint = "check whether the disk is full or faulty, then restart the agent"
             log.critical("sync_failed", path=str(self.path), hint=hint)
@@ -494,10 +490,10 @@ class SqliteStore:
         finally:
             os._exit(STORE_FAILED)
 
-    def _end_flusher(self) -> None:
-        """Wait until the flushing process has ended, as it does with its input."""
+    def _stop_flusher(self) -> None:
+        """Close the flush process's input, and wait for it to exit."""
         if self._flusher is not None:
-            with suppress(OSError):  # it was killed, with what it was told last
+            with suppress(OSError):  # it was killed before it read its last request
                 self._flusher.communicate()
             self._flusher = None
 
@@ -507,7 +503,7 @@ class SqliteStore:
         """Change the tables in one transaction, on their thread.
 
         Raises:
-            sqlite3.Error: nothing was changed; also while a vacuum would hold up the writer.
+            sqlite3.Error: nothing was changed; also during a vacuum, which would block the caller.
         """
         if self._is_vacuuming:
             raise sqlite3.OperationalError("a VACUUM is in progress")
@@ -541,13 +537,13 @@ class SqliteStore:
         return self._tables.submit(run).result()
 
     def vacuum(self) -> bool:
-        """Run SQLite's VACUUM, so that no file has a byte of what was deleted before.
+        """Run SQLite's VACUUM, so that no file contains anything that was deleted before.
 
-        `secure_delete` overwrites cells, but not what SQLite leaves of them where it moves cells
-        within a page. Returns whether the write-ahead log is empty, too: a reader may need it.
+        `secure_delete` overwrites deleted rows, but not the copies that SQLite leaves when it moves
+        rows within a page. Returns whether the write-ahead log is empty too; a reader may hold it.
 
         Raises:
-            StoreError, sqlite3.Error: nothing was changed; also where writes could not wait for it.
+            StoreError, sqlite3.Error: no cell was changed; also if writes interrupted it.
         """
         self.flush()
         remove_unused(self.path)
@@ -587,9 +583,9 @@ class SqliteStore:
             return checkpoint(self._db, "TRUNCATE")
 
     def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
-        """Replace damaged cells by rows, as changes of the log, and correct sums.
+        """Replace corrupt cells with rows and correct sums, in one transaction.
 
-        Totals of their members are added up anew. As one transaction. Returns how many changed.
+        The cells get new log entries, and their totals are recomputed. Returns how many changed.
 
         Raises:
             sqlite3.Error: nothing was changed.
@@ -613,7 +609,7 @@ class SqliteStore:
         return changed
 
     def tables_written(self) -> Future[None]:
-        """Is done when whatever writes the tables now has ended.
+        """Return a future that completes after the jobs now queued for the tables.
 
         Routine flushes are then deferred briefly, so that the caller's operation does not block the
         writer thread behind the next one.
@@ -653,7 +649,7 @@ class SqliteStore:
         except sqlite3.Error as error:
             raise StoreError(f"{self.path}: {damage(error)}") from error
 
-    # --- when a process begins and ends ---------------------------------------------------------
+    # --- startup and shutdown -------------------------------------------------------------------
 
     def _claim(self, identity: Identity) -> None:
         """Give a new file its identity; check an existing one's."""
@@ -672,8 +668,8 @@ class SqliteStore:
                 f" not to {expected}; give each agent its own data_dir"
             )
 
-    def _replay_beside(self) -> None:
-        """Replay a large journal in the flush process, which has the memory and cache for it.
+    def _replay_in_child(self) -> None:
+        """Replay a large journal in the flush process, which can hold all of it in memory.
 
         `recover` then skips those commits, or replays them itself if this failed.
         """
@@ -684,9 +680,9 @@ class SqliteStore:
         own = [segment for segment in journal if segment.boot == boot]
         if sum(segment.size for segment in own) > SMALL_BYTES_MAX and own:
             try:
-                self._flush_beside(own, own[-1].first)
+                self._flush_in_child(own, own[-1].first)
             finally:
-                self._end_flusher()
+                self._stop_flusher()
 
     @property
     def life(self) -> Life:
@@ -707,22 +703,22 @@ class SqliteStore:
         new_inc: int | None = None,
         incomplete: bool = False,
     ) -> Boot:
-        """Count this process, before it writes anything else (ID5).
+        """Record the start of this process, before it writes anything else (ID5).
 
         Args:
             nonce: this process's random number.
-            new_log: a fresh log id, where the old one may not go on (ID7).
-            retired_because: why the incarnation may not go on; None if it may.
-            above: a boot number that peers know; this process gets a greater one.
-            new_inc: a fresh incarnation, for a file that no process has counted itself in.
+            new_log: a new log id, if the old one must not be reused (ID7).
+            retired_because: why the incarnation is retired; None if it is not.
+            above: a boot number that peers know; this process gets a higher one.
+            new_inc: a new incarnation, for a file in which no process has started yet.
             incomplete: the file may lack what this agent has acknowledged.
         """
         self.flush()
         boot = Boot(max(self.view.state.boot.number, min(above, 1 << 62)) + 1, nonce)
-        number, former = max(self.view.number, 1), self._former
+        number, former = max(self.view.number, 1), self._old_journal
         if self._journal is not None:
             former = [*former, self._journal.segment]
-        # The new journal first: a crash in between leaves the old one to the old boot.
+        # Create the journal first: after a crash here, the old one still matches the stored boot.
         journal = Journal(self.path, boot)
         journal.begin(number + 1)
         self._journal = journal
@@ -732,17 +728,16 @@ class SqliteStore:
             (*boot, pack_retirement(retired_because), new_log, new_inc, incomplete, number),
         )
         self.view = view_of(self._db, self.view.state.bans, self.view.state.erased)
-        end_journal(former, is_needed=bool(self._trouble))
-        self._former, self._trouble = [], ""
+        end_journal(former, is_needed=bool(self._journal_problem))
+        self._old_journal, self._journal_problem = [], ""
         return boot
 
     def end(self) -> None:
-        """Note that everything was answered and stored; the last thing that a process writes.
+        """Flush, and record a clean shutdown. This is the last write of a process.
 
-        A write that comes meanwhile stays in the journal for the next start, and the end is not
-        noted as a clean one.
+        A concurrent commit stays in the journal for the next start, and the shutdown is not clean.
         """
-        self._ends = True  # and no event loop waits for the thread
+        self._is_stopping = True  # flush on the thread: no event loop needs the interpreter lock
         if self._is_vacuuming:
             self._interrupt_vacuum()
         self.flush()
@@ -762,9 +757,9 @@ class SqliteStore:
         with suppress(OSError, StoreError, sqlite3.Error):
             self.flush()
         self._tables.shutdown()
-        for segment in (*self._former, *([self._journal.segment] if self._journal else [])):
+        for segment in (*self._old_journal, *([self._journal.segment] if self._journal else [])):
             os.close(segment.file)
-        self._end_flusher()
+        self._stop_flusher()
         self.lists.close()
         self._reader.close()
         with self._exit_if_sync_fails():
@@ -773,17 +768,14 @@ class SqliteStore:
         os.close(self._wal)
 
     def copy_to(self, path: Path) -> None:
-        """Copy all that is stored into a new file, durably.
-
-        Also from a file that was removed.
-        """
+        """Copy the database durably into a new file, even if its own file was removed."""
         self.flush()
         with closing(sqlite3.connect(path)) as copy:
             copy.execute("PRAGMA fullfsync = ON")
             self._db.backup(copy)
 
     def damage(self, error: sqlite3.Error) -> StoreError | None:
-        """The error to end with if the file is damaged for good."""
+        """The error to exit with if the file is corrupt; otherwise None."""
         return StoreError(f"{self.path}: {damage(error)}") if is_damage(error) else None
 
 
@@ -803,7 +795,7 @@ def _migration_log(path: Path) -> Progress:
 def _changes(
     before: State, outcome: Outcome, deleted: list[Key], number: int, cells: int
 ) -> Changes:
-    """The record of a commit."""
+    """Build a commit's journal record."""
     state = outcome.state
     changes = Changes(
         number,
@@ -813,7 +805,7 @@ def _changes(
         [
             (*member, total and columns_of(total))
             for member, total in outcome.totals.items()
-            if deleted or total is None or total.slots > 1  # else the tables have no row of it
+            if deleted or total is None or total.slots > 1  # others have no row in `totals`
         ],
         deleted,
         [*outcome.late],
@@ -821,13 +813,13 @@ def _changes(
         counters=outcome.counters,
     )
     if state.vv is not before.vv:
-        changes.vv = _news(before.vv, state.vv)
+        changes.vv = _changed_entries(before.vv, state.vv)
     if state.seen is not before.seen:
-        changes.seen = _news(before.seen, state.seen)
+        changes.seen = _changed_entries(before.seen, state.seen)
     if state.fences is not before.fences:
-        changes.fences = _news(before.fences, state.fences)
+        changes.fences = _changed_entries(before.fences, state.fences)
     if state.cursors is not before.cursors:
-        changes.cursors = _news(before.cursors, state.cursors)
+        changes.cursors = _changed_entries(before.cursors, state.cursors)
         changes.forgotten = [*(before.cursors.keys() - state.cursors.keys())]
     return changes
 
@@ -847,7 +839,7 @@ def _numbers(state: State, cells: int) -> Numbers:
 
 
 def _merged(sealed: Sequence[_Sealed]) -> Merged:
-    """What memtables hold, and all else of the state after them."""
+    """Build a flush's input from memtables and the state after them."""
     merged, newest = Merged([each.memtable for each in sealed]), sealed[-1].view
     state, merged.number = newest.state, newest.number
     merged.vv, merged.seen = dict(state.vv), dict(state.seen)
@@ -855,6 +847,6 @@ def _merged(sealed: Sequence[_Sealed]) -> Merged:
     return merged
 
 
-def _news(before: Mapping[int, Known], now: Mapping[int, Known]) -> dict[int, Known]:
-    """The entries that were added or changed. There may be very many incarnations, and few are."""
+def _changed_entries(before: Mapping[int, Known], now: Mapping[int, Known]) -> dict[int, Known]:
+    """The entries that were added or changed, usually few among many incarnations."""
     return {key: value for key, value in now.items() if before.get(key) != value}

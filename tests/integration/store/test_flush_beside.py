@@ -79,7 +79,7 @@ def test_the_flusher_yields_to_the_agent(beside):
 
 def test_the_flusher_runs_where_its_priority_may_not_change(beside, monkeypatch):
     monkeypatch.setattr(os, "setpriority", denied := Mock(side_effect=PermissionError))
-    monkeypatch.setattr(beside, "_flush_here", None)  # no fallback
+    monkeypatch.setattr(beside, "_flush_in_thread", None)  # no fallback
     beside.flush()
     assert denied.called
     assert in_tables(beside.path) == [b"a"]
@@ -362,7 +362,7 @@ def test_one_that_outlives_its_agent_does_not_write_for_the_next(
 
 
 def test_the_database_file_alone_has_a_finished_flush(beside, tmp_path, monkeypatch):
-    monkeypatch.setattr(beside, "_flush_here", lambda _: pytest.fail("the process failed"))
+    monkeypatch.setattr(beside, "_flush_in_thread", lambda _: pytest.fail("the process failed"))
     beside.flush()
     subprocess.run(["/bin/cp", beside.path, tmp_path / "alone.db"], check=True)  # keeps our locks
     assert in_tables(tmp_path / "alone.db") == [b"a"]
@@ -381,7 +381,7 @@ def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_rec
         stdout=subprocess.PIPE,
     )
     segment, wal, sizes = beside._journal.segment, Path(f"{beside.path}-wal"), []
-    flush_beside = beside._flush_beside
+    flush_beside = beside._flush_in_child
 
     def observed(*arguments):
         is_durable = flush_beside(*arguments)
@@ -389,7 +389,7 @@ def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_rec
         sizes.append(wal.stat().st_size)
         return is_durable
 
-    monkeypatch.setattr(beside, "_flush_beside", observed)
+    monkeypatch.setattr(beside, "_flush_in_child", observed)
     if by_recovery:
         observed([segment], segment.first)
         flush(beside._db, segment.changes())

@@ -271,7 +271,7 @@ def after_each_crash(path, identity, act, *connections):
             closing(open_reader(store.path)) as reader,
             store.snapshot(reader) as snapshot,
         ):
-            assert not store._trouble
+            assert not store._journal_problem
             yield store, snapshot
 
 

@@ -19,7 +19,7 @@ from tests.integration.fixtures.store_rig import SqliteBench, cell
 
 sqlite.SMALL_BYTES_MAX = -1
 bench = SqliteBench(Path("tallyring.db"))
-bench.store._flush_here = None  # no fallback
+bench.store._flush_in_thread = None  # no fallback
 bench.store.begin(7)
 bench.begin_anew()
 bench.put(cell("a", 1))
