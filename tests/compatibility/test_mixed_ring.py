@@ -148,31 +148,29 @@ def test_final_with_an_empty_shard_keeps_its_hash_while_the_clock_is_unconfirmed
         wait_for(lambda: agent.api.get(final)["certificate"]["hash"], stored)
 
 
-def test_the_release_opens_data_that_uses_no_new_feature(tmp_path, released_tree):
+def test_a_rollback_restores_a_backup_from_before_the_upgrade(tmp_path, released_tree):
     """Follows "Roll back" in docs/operations/upgrade.md, and then upgrades again."""
-    with Agent(tmp_path, "eu", MONDAY, shards=2) as agent:
-        agent.start()
-        agent.set_clock(MONDAY)
-        agent.api.send("PUT", "/v1/boards/points", BOARD)
-        agent.write(
-            "points", *(keyed(name, 5) for name in ("ann", "bob", "banned", "erased", "tied"))
-        )
-        agent.api.send("PUT", "/v1/boards/points/entries/bob", {"score": 70, "reason": "lost"})
-        agent.api.send("PUT", "/v1/bans/banned", {"reason": "bot"})
-        agent.api.send("DELETE", "/v1/members/erased")
-        wait_for(lambda: agent.api.get("/v1/members/erased")["purged"])
-        agent.set_clock(TUESDAY)
-        wait_for(lambda: agent.api.get(f"{FINAL}/ann")["rank"], 3)
-        stored = agent.api.get(FINAL)["certificate"]["hash"]
-        agent.api.send("DELETE", "/v1/members/tied")
-        wait_for(lambda: agent.api.get("/v1/members/tied")["complete"])
+    old, new = (Agent(tmp_path, "eu", MONDAY, tree) for tree in (released_tree, ROOT))
+    old.api, backup = new.api, tmp_path / "before.backup"  # they share one configuration file
+    with old, new:
+        old.start()
+        old.set_clock(MONDAY)
+        old.api.send("PUT", "/v1/boards/points", BOARD)
+        old.write("points", keyed("ann", 5))
+        old.command("backup", backup)
+        old.stop()
+        new.start()
+        new.write("points", keyed("ann", 1))
+        wait_for(lambda: new.scores("points"), {"ann": 6})
+        new.stop()
 
-    for tree, score in ((released_tree, 5), (ROOT, 6)):
-        with Agent(tmp_path, "eu", TUESDAY, tree, shards=2) as agent:
+        with old.python("-m", "agent", "--config", old.config, stderr=subprocess.PIPE) as refused:
+            assert b"newer version" in refused.communicate(timeout=60)[1]
+        assert refused.returncode == 2
+        old.command("restore", backup)
+        for agent, score in ((old, 5), (new, 6)):
             agent.start()
-            agent.set_clock(TUESDAY)
-            wait_for(lambda a=agent: a.scores("points"), {"ann": score, "bob": 70})
-            if tree == ROOT:  # the release cannot read the list, but must not replace it
-                wait_for(lambda a=agent: a.api.get(FINAL)["certificate"]["hash"], stored)
-            assert alarms(agent) == []
+            agent.set_clock(MONDAY)
+            wait_for(lambda a=agent: a.scores("points"), {"ann": score})
             agent.write("points", {"member": "ann", "add": 1})
+            agent.stop()
