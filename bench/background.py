@@ -122,7 +122,7 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
 
 
 async def _flush(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
-    """Wait for the flush that follows a minute of load."""
+    """Wait for the flush that follows four minutes of load."""
     ring = await workload.start_ring(stack, folder, REGIONS[:1])
     load = await _populated(ring, scale.mix_population, scale)
     agent = load.agent

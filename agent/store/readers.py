@@ -22,7 +22,9 @@ Result = TypeVar("Result")
 THREADS = 2  # gossip, projection and the API can each read at once; more only contend
 LOOKUP_CACHE_KIB = 32 * 1024  # of `read_briefly`: the inner pages of `cells`, or a small board
 FLUSH_QUIET_S = 1.0
-LOOKS_MAX = 60  # without a flush
+# Seconds between flushes under continuous writes. Much of a flush's cost is fixed, and the time to
+# recover is bounded by the memtable's size instead.
+LOOKS_MAX = 240
 READS_MAX = 2 * THREADS  # begun at once: else results pile up where the event loop is busy
 
 
@@ -130,7 +132,7 @@ class Readers:
             raise StoreError(f"{self.store.path}: {error}") from error
 
     async def flush_when_quiet(self, every_s: float = FLUSH_QUIET_S) -> None:
-        """Flush when nothing was committed since the last look, or after sixty looks without one.
+        """Flush when nothing was committed since the last look, or after LOOKS_MAX looks without one.
 
         So the tables are new for an operator who reads the file, and the next start is short.
         """
@@ -144,7 +146,7 @@ class Readers:
                 looks, number = 0, -1  # a writer that waited for that flush is not idle
             elif (number == before or looks >= LOOKS_MAX) and not self.store.tables_are_reserved:
                 looks = 0
-                await self.flush()
+                await self._on_tables(partial(self.store.flush, is_routine=True))
                 await self._on_tables(self.store.sweep)
             return every_s
 

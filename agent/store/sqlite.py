@@ -49,6 +49,7 @@ from agent.store.flush import (
     recover,
     write,
 )
+from agent.store.flush_priority import idle_limit_s, idle_priority, lower_priority
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
@@ -87,7 +88,6 @@ LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of
 # which it shares the interpreter lock. The limit is lower while requests arrive.
 SMALL_BYTES_MAX = 2**20
 SERVING_DIVISOR = 16
-FLUSHER_NICE = 5  # set by the agent, so that it also covers the child's imports
 # The flush process is killed if a flush takes longer. A full memtable normally takes seconds.
 FLUSH_S = 300.0
 VACUUM_WAIT_S = 2.0  # after that, a reader of the feed is better served by another region
@@ -102,11 +102,13 @@ class _Sealed(NamedTuple):
     """A memtable that waits for its flush, and the journal segment with the same commits.
 
     view: the state after the newest of those commits.
+    idle_s: how long its flush may run at idle priority.
     """
 
     memtable: Memtable
     segment: Segment
     view: View
+    idle_s: float
 
 
 class SqliteStore:
@@ -122,6 +124,7 @@ class SqliteStore:
         self.path = path
         self._memtable = Memtable()
         self._sealed: list[_Sealed] = []
+        self._memtable_began_s = time.monotonic()
         self._index = KeyIndex()
         self._stamps = LogStamps()
         self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
@@ -318,7 +321,7 @@ class SqliteStore:
             self._tables.submit(self._flush).result()
         if self._memtable.size > MEMTABLE_BYTES_MAX and not self.tables_are_reserved:
             with self._committing:
-                self._seal()
+                self._seal(is_routine=True)
             self._tables.submit(self._flush)
 
     # --- writing the tables ---------------------------------------------------------------------
@@ -334,18 +337,21 @@ class SqliteStore:
         self._tables.submit(self._flush).result()
         return True
 
-    def flush(self) -> None:
+    def flush(self, *, is_routine: bool = False) -> None:
         """Write all commits so far to the tables. Any thread may call this.
+
+        Args:
+            is_routine: nothing needs the result soon, so requests get the CPU first.
 
         Raises:
             OSError, StoreError, sqlite3.Error: they remain in the journal for a later flush.
         """
         self.flush_sealed()  # after a failure, one more memtable would not help
         with self._committing:
-            self._seal()
+            self._seal(is_routine=is_routine)
         self._tables.submit(self._flush).result()
 
-    def _seal(self) -> None:
+    def _seal(self, *, is_routine: bool) -> None:
         """Start the next memtable and the next journal segment.
 
         A segment that ends in a commit with an unknown outcome is left to the next process.
@@ -361,9 +367,11 @@ class SqliteStore:
             if not self._is_stopping:
                 raise
             self._journal = None  # the folder was removed; `copy_to` saves the data
+        began_s, self._memtable_began_s = self._memtable_began_s, time.monotonic()
+        idle_s = idle_limit_s(self._memtable_began_s - began_s) if is_routine else 0.0
         with self._viewing:
             newest = View(*self.view[:3])
-            self._sealed.append(_Sealed(self._memtable, segment, newest))
+            self._sealed.append(_Sealed(self._memtable, segment, newest, idle_s))
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
 
@@ -379,11 +387,11 @@ class SqliteStore:
         if (
             size <= SMALL_BYTES_MAX // (SERVING_DIVISOR if is_serving() else 1)
             or self._is_stopping
-            or not self._flush_in_child(parts, sealed[-1].view.number)
+            or not self._flush_in_child(parts, sealed[-1].view.number, sealed[-1].idle_s)
         ):
             self._flush_in_thread(sealed)
             self._checkpoint_if_due()
-        for memtable, _, _ in sealed:  # the index must know their keys before they are released
+        for memtable, *_ in sealed:  # the index must know their keys before they are released
             keyed = {space for space, its in memtable.spaces.items() if its.record_suffixes}
             self._index.refresh(self._db, keyed | memtable.dropped)
         with self._viewing:
@@ -417,7 +425,7 @@ class SqliteStore:
         (commits,) = self._db.execute("SELECT commits FROM state").fetchone()
         return int(commits)
 
-    def _flush_in_child(self, segments: Sequence[Segment], number: int) -> bool:
+    def _flush_in_child(self, segments: Sequence[Segment], number: int, idle_s: float = 0) -> bool:
         """Flush in a child process, so that the work does not hold this one's interpreter lock.
 
         Returns whether the commits up to `number` are durable in the tables. If not, the caller
@@ -440,9 +448,7 @@ class SqliteStore:
             except OSError as error:
                 log.warning("no_flushing_process", error=str(error))
                 return False
-            with suppress(OSError):  # systemd may not allow it
-                own = os.getpriority(os.PRIO_PROCESS, 0)
-                os.setpriority(os.PRIO_PROCESS, self._flusher.pid, own + FLUSHER_NICE)
+            lower_priority(self._flusher.pid)
         requests, responses = self._flusher.stdin, self._flusher.stdout
         assert requests is not None
         assert responses is not None
@@ -451,6 +457,9 @@ class SqliteStore:
             requests.flush()
             poller = poll()  # `select` rejects descriptors above 1023
             poller.register(responses, POLLIN)
+            if idle_s:
+                with idle_priority(self._flusher.pid):
+                    poller.poll(idle_s * 1_000)
             if poller.poll(FLUSH_S * 1_000):
                 if (response := responses.readline()) == SYNC_FAILED:
                     self._exit_unsynced()

@@ -189,7 +189,7 @@ def test_compose_builds_the_image_once_and_never_pulls_it():
 def test_systemd_allows_the_resource_calls_after_denying_their_group():
     filters = re.findall(r"^SystemCallFilter=(.*)", page("deploy/tallyring.service"), re.MULTILINE)
     assert not filters[-1].startswith("~")
-    assert {"setpriority", "setrlimit"} <= set(filters[-1].split())
+    assert {"sched_setscheduler", "setpriority", "setrlimit"} <= set(filters[-1].split())
 
 
 def test_no_install_command_names_an_unpublished_package():

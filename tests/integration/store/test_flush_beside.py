@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -83,6 +84,48 @@ def test_the_flusher_runs_where_its_priority_may_not_change(beside, monkeypatch)
     beside.flush()
     assert denied.called
     assert in_tables(beside.path) == [b"a"]
+
+
+def can_raise_priority():
+    code = "import os; os.nice(5); os.nice(-1)"
+    return not subprocess.run([sys.executable, "-c", code], check=False).returncode
+
+
+@pytest.mark.skipif(not can_raise_priority(), reason="needs CAP_SYS_NICE or RLIMIT_NICE")
+async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
+    beside, on_disk, monkeypatch
+):
+    beside.flush()
+    pid, policies, set_policy = beside._flusher.pid, [], os.sched_setscheduler
+
+    def record(*arguments):
+        set_policy(*arguments)
+        policies.append(os.sched_getscheduler(pid))
+
+    monkeypatch.setattr(os, "sched_setscheduler", record)
+    on_disk.put(cell("b", 1))
+    beside.flush()
+    assert not policies  # its caller waits for it
+    on_disk.put(cell("c", 1))
+    os.kill(pid, signal.SIGSTOP)
+    flushing = asyncio.create_task(asyncio.to_thread(beside.flush, is_routine=True))
+    try:
+        await eventually(lambda: policies == [os.SCHED_IDLE, os.SCHED_OTHER])
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        await flushing
+    assert (beside._flusher.pid, in_tables(beside.path)) == (pid, [b"a", b"b", b"c"])
+    assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
+
+
+def test_a_flush_is_not_idle_where_that_cannot_be_undone(beside, on_disk, monkeypatch):
+    beside.flush()
+    monkeypatch.setattr(os, "setpriority", denied := Mock(side_effect=PermissionError))
+    monkeypatch.setattr(os, "sched_setscheduler", set_policy := Mock())
+    on_disk.put(cell("b", 1))
+    beside.flush(is_routine=True)
+    assert (denied.called, set_policy.called) == (True, False)
+    assert in_tables(beside.path) == [b"a", b"b"]
 
 
 @pytest.mark.parametrize(("requests_per_s", "is_separate"), [(0, False), (20, True)])
