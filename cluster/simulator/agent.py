@@ -80,6 +80,7 @@ class SimulatedAgent:
         self._random = Random(chance)
         self._waiting: list[Operation] = []
         self._transfers: defaultdict[str, Transfer] = defaultdict(Transfer)  # by URL
+        self._clock_ms = self._steady_ms = 0
         self._chunks: dict[int, int] = {}
         self._ahead: dict[int, list[Merge]] = {}
         self._departure: Departure | None = None
@@ -265,7 +266,13 @@ class SimulatedAgent:
             return None
 
     def _awaited(self, place: int, now_ms: int) -> str:
-        return awaited_peer(self._transfers[url_of(place)], self._transfers, now_ms / 1_000)
+        return awaited_peer(self._transfers[url_of(place)], self._transfers, self._steady_s(now_ms))
+
+    def _steady_s(self, now_ms: int) -> float:
+        """A monotonic clock, as transfers need: this agent's own without its backward jumps."""
+        self._steady_ms += max(0, now_ms - self._clock_ms)
+        self._clock_ms = now_ms
+        return self._steady_ms / 1_000
 
     def hear(self, request: Request, now_ms: int) -> None:
         """Take a request: what it tells of the caller, and the changes that it pushes."""
@@ -330,7 +337,7 @@ class SimulatedAgent:
         self._chunks[place] = next_chunks(request, reply, ROUND_TRIP_S, TIMEOUT_S)
         waits_for = "" if request.chunks else self._awaited(place, now_ms)
         for chunk in reply.chunks:
-            self._transfers[url_of(place)].advance(chunk, now_ms / 1_000, waits_for)
+            self._transfers[url_of(place)].advance(chunk, self._steady_s(now_ms), waits_for)
         reading = self.state.cursors.get(reply.chunk.log)
         if waits and reads_ahead(request, reply, None if reading is None else reading.lsn):
             self._ahead[place] = merges

@@ -31,7 +31,7 @@ from cluster.simulator import plain, repair
 from cluster.simulator.agent import SimulatedAgent, place_of
 from cluster.simulator.disk import Disk
 from cluster.simulator.events import NOBODY, Backup, ClockJump, Clone, Damage, Depart, Join, Start
-from cluster.simulator.history import History
+from cluster.simulator.history import History, greatest
 from cluster.simulator.place import Parked, Place
 from cluster.simulator.script import Settings
 
@@ -261,6 +261,15 @@ class Faults:
         self.set_back.add(place.index)
         self._back.add(place.index)
         self.lost = True
+        self._forget_times_of_removed()
+
+    def _forget_times_of_removed(self) -> None:
+        """After a loss, `as_of` cannot wait for writes that survive only on a removed agent."""
+        rings = [place.disk.state().ring for place in self.places if place.disk is not None]
+        removed = {p.name for p in self.places if any(ring.was_removed(p.name) for ring in rings)}
+        if self.lost and removed:
+            members = [p for p in self.places if not p.gone and p.name not in removed]
+            self.history.keep_times_of(greatest(p.disk.values() for p in members if p.disk))
 
     def _forget_times(self, place: Place) -> None:
         """Forget what can't be demanded of `as_of` while the log that has it is unread.
@@ -315,6 +324,7 @@ class Faults:
         elif operator.name != place.name:
             operator.run([ChangeAgent(place.name, Status.REMOVED)], self.clock(by))
             self.seen["removed"] += 1
+            self._forget_times_of_removed()
         self.changed(by)
 
     def leave(self, place: Place) -> str:

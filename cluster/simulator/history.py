@@ -126,6 +126,10 @@ class History:
         elsewhere = greatest(others)
         for key, cell in self.cells.items():
             cell.lost(elsewhere.get(key))
+        self.keep_times_of(elsewhere)
+
+    def keep_times_of(self, elsewhere: Mapping[Key, Value]) -> None:
+        """Stop requiring `as_of` to account for writes that these cells do not include."""
         for agent, times in self.times.items():
             self.times[agent] = [
                 (at_ms, key, value)

@@ -160,6 +160,15 @@ def test_every_kind_of_fault_really_happens() -> None:
     assert not FAULTS - set(seen), "never happened; look for other seeds"
 
 
+@pytest.mark.parametrize(
+    ("theme", "seed", "fault"), [("members", 1001, "clock jump"), ("deadlines", 1026, "wipe")]
+)
+def test_a_removal_after_another_fault_raises_no_false_alarm(theme, seed, fault):
+    report = simulate(seed, theme=theme)
+    assert report.ok, report.problems
+    assert {fault, "removed"} <= {*report.faults}
+
+
 def test_a_backup_of_commits_whose_numbers_were_used_again_is_not_restored() -> None:
     """The known hole of docs/internals/simulator.md: both disks are rolled back unnoticed."""
     settings = settings_of(2817, 150, theme="means")
