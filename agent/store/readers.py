@@ -132,7 +132,7 @@ class Readers:
             raise StoreError(f"{self.store.path}: {error}") from error
 
     async def flush_when_quiet(self, every_s: float = FLUSH_QUIET_S) -> None:
-        """Flush when nothing was committed since the last look, or after LOOKS_MAX looks without one.
+        """Flush when nothing was committed since the last look, or at the latest after LOOKS_MAX.
 
         So the tables are new for an operator who reads the file, and the next start is short.
         """
