@@ -351,7 +351,7 @@ class SqliteStore:
             self._seal(is_routine=is_routine)
         self._tables.submit(self._flush).result()
 
-    def _seal(self, *, is_routine: bool) -> None:
+    def _seal(self, *, is_routine: bool = False) -> None:
         """Start the next memtable and the next journal segment.
 
         A segment that ends in a commit with an unknown outcome is left to the next process.
