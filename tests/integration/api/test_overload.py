@@ -77,9 +77,9 @@ async def test_under_load_far_ranks_may_be_estimates_unless_exact_ones_are_asked
         ranks, estimated = api.services.ranks, list[str]()
         read = ranks.about
 
-        async def about(placed: BoardWindow, member: str) -> View:
+        async def about(placed: BoardWindow, member: str, *, details: bool) -> View:
             estimated.append(member)
-            return await read(placed, member)
+            return await read(placed, member, details=details)
 
         monkeypatch.setattr(ranks, "about", about)
         for late_ms in (120, 130):

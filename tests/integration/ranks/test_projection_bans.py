@@ -201,15 +201,17 @@ async def test_a_ban_that_empties_what_is_being_filled(
 ) -> None:
     agent.define("points", rule="sum")
     agent.add("points", {"cheat": 1})
-    written = Backfill._written
+    write = Backfill._write
 
-    def watched(one: Backfill, filling: Any, *parts: Any) -> None:
-        written(one, filling, *parts)
-        if filling.id[0] == "points":
-            assert filling.filled
-            agent.ban("cheat")
+    async def watched(one: Backfill, parts: Any) -> list[Any]:
+        fillings = await write(one, parts)
+        for filling in fillings:
+            if filling.id[0] == "points":
+                assert filling.filled
+                agent.ban("cheat")
+        return fillings
 
-    monkeypatch.setattr(Backfill, "_written", watched)
+    monkeypatch.setattr(Backfill, "_write", watched)
     async with agent.projecting():
         await agent.serving({})
         agent.lift("cheat")
