@@ -64,6 +64,12 @@ def blocks_after(db: sqlite3.Connection, lsn: int) -> Iterator[list[Entry]]:
         number += 1
 
 
+def scan_for(db: sqlite3.Connection, lsns: Sequence[int]) -> list[Entry]:
+    """The entries of the cells that have these lsns, by a full scan."""
+    query = f"{_CELL_ENTRIES} AND lsn IN ({', '.join('?' * len(lsns))})"
+    return db.execute(query, lsns).fetchall()
+
+
 def update_log(db: sqlite3.Connection, added: Iterable[Entry], stale_lsns: Iterable[int]) -> None:
     """Record changes that were just made to `cells`.
 

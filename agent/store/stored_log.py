@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from binascii import unhexlify
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, TypeAlias
 
 from agent.crdt.cell import Row, row_of
-from agent.store.log_blocks import Entry
+from agent.store.log_blocks import Entry, scan_for
 from agent.store.lookup import BLOB, LOGGED, LOGGED_WITH_TOTAL, look_up
 from agent.store.runs import Runs
 
@@ -42,13 +42,21 @@ def logged_cells(
     """
     spaces, remaining = _Spaces(runs), iter(entries)
     statements = LOGGED_WITH_TOTAL if with_totals else LOGGED
-    while part := [*islice(remaining, LOOKED_UP_AT_ONCE)]:
+
+    def cells_of(part: Sequence[Entry]) -> dict[int, Logged]:
         keys = [(run, BLOB + member, BLOB + slot, lsn) for lsn, run, member, slot in part]
-        cells = dict(look_up(runs.db, statements, keys))
-        for index, (lsn, run, member, slot) in enumerate(part):
-            if index not in cells or (space := spaces[run]) is None:
-                yield lsn, None, None
-                continue
-            _, major, minor, digits, inc, seq, last = cells[index]
-            body: Any = None if digits is None else unhexlify(digits)
-            yield lsn, row_of((space, member, slot, major, minor, body, inc, seq)), last
+        cells: dict[int, Logged] = {}
+        for index, (_, major, minor, digits, inc, seq, last) in look_up(runs.db, statements, keys):
+            lsn, run, member, slot = part[index]
+            if (space := spaces[run]) is not None:
+                body: Any = None if digits is None else unhexlify(digits)
+                cells[lsn] = lsn, row_of((space, member, slot, major, minor, body, inc, seq)), last
+        return cells
+
+    while part := [*islice(remaining, LOOKED_UP_AT_ONCE)]:
+        cells = cells_of(part)
+        # Only corruption leaves an unmarked entry without its cell. If the cell's key is corrupt,
+        # skipping it would let a peer claim a write that it never received.
+        if lost := [lsn for lsn, run, _, _ in part if lsn not in cells and spaces[run] is not None]:
+            cells |= cells_of(scan_for(runs.db, lost))
+        yield from (cells.get(entry[0]) or (entry[0], None, None) for entry in part)

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from agent.errors import DamagedCell
 from agent.replica.received import Correction
 from agent.store import log_blocks
 from agent.store.backup import opened, write_backup
@@ -140,6 +141,19 @@ def test_corruption_loses_no_entry_and_keeps_no_erased_name(model, corruption):
     model.check()
     assert model.stored_entries == len(model.cells)
     assert NAME.encode() not in bytes_of([model.bench.path])
+
+
+@pytest.mark.parametrize("change", ["member = x'6e'", "slot = x'4e'", "space = space - 1"])
+def test_a_cell_with_a_corrupt_key_is_reported_instead_of_skipped(model, change):
+    model.put("first")
+    write_history(model)
+    assert edit(model.bench.path, f"UPDATE cells SET {change} WHERE member = ?", b"m1-1") == 1
+    with pytest.raises(DamagedCell) as raised:
+        [*model.bench.snapshot().log_after(0, 10**6)]
+    model.bench.close_readers()
+    model.bench.store.mend([], Correction(dropped=(raised.value.key,)))
+    del model.cells[OTHER_SPACE, b"m1-1", b"M"]
+    model.check()
 
 
 def test_a_deleted_name_is_in_no_backup_and_leaves_the_file_with_a_vacuum(model, tmp_path):
