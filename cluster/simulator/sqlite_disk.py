@@ -82,6 +82,7 @@ class SqliteDisk(Disk):
         self._folder, self._path = folder, folder / DATABASE
         self._files: Files = {}  # as they were read last; empty when tables may have changed
         self._reads, self._opened = ExitStack(), ExitStack()
+        self._is_open = False
         super().__init__(identity, file)
 
     # --- processes -------------------------------------------------------------------------
@@ -91,6 +92,7 @@ class SqliteDisk(Disk):
         self._opened.callback(self._store.close)
         self._reader = open_reader(self._path)
         self._opened.callback(self._reader.close)
+        self._is_open = True
 
     def open(self, chance: int) -> None:
         """Open the files as the next process does, which may die meanwhile."""
@@ -125,7 +127,7 @@ class SqliteDisk(Disk):
         """Close the files."""
         self._reads.close()
         self._opened.close()
-        self._files = {}
+        self._files, self._is_open = {}, False
 
     def _at_some_step(
         self, chance: Random, act: Callable[[], object], *opened: sqlite3.Connection
@@ -215,8 +217,8 @@ class SqliteDisk(Disk):
         return self._writing().life
 
     def state(self) -> State:
-        """The state as it is durable."""
-        return self._store.state()
+        """The durable state; between two processes, that of the model."""
+        return self._store.state() if self._is_open else super().state()
 
     def load(self, reads: ReadSet) -> WorkingSet:
         """Read cells, totals and groups; None for those never written."""
