@@ -64,7 +64,7 @@ from agent.service.services import Services
 from agent.startup.joining import finish_joining
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
-from agent.store.disk_room import missing_bytes
+from agent.store.disk_reserve import missing_bytes
 from agent.store.lock import DATABASE
 from agent.store.manual_clock import ManualClock
 from agent.store.readers import Readers
@@ -162,7 +162,6 @@ def assemble(
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
     calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()
     free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
-    lists.missing_bytes = partial(missing_bytes, store.path.parent, free_min_bytes, 1)
     final_reads, scans = _open_readers(stack, store), _open_readers(stack, store)
     cutoff = Cutoff(lambda: queue.state, partial(_retention_ms, peers, manual_clock))
     own = OwnPart(queue, final_reads, scans, cutoff, calls.unreachable, peers.awaited_seeds)

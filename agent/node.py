@@ -201,10 +201,11 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     if is_wanted and not await any_seed_responds(config, ring_secrets, fresh(0).inc):
         await restore_empty(config, clock.now_ms(), server.tell)
     server.tell("joining the ring")
-    store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0))
+    free_min_bytes = config.agent.disk_free_min_bytes
+    store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0), free_min_bytes)
     stack.callback(store.close)
     await begin(config, store, ring_secrets, rank_store.writes, fresh, clock)
-    disk = Disk(store.path, config.agent.disk_free_min_bytes)
+    disk = Disk(store.path, free_min_bytes)
     stack.push(_ending(folder, store, disk))
     return _Opened(config, clock, server, runner, ring_secrets, rank_store, store, disk, tracing)
 

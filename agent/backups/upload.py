@@ -40,7 +40,7 @@ from agent.backups.thinning import thin
 from agent.errors import ConfigError, StoreError
 from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
-from agent.store.disk_room import missing_bytes
+from agent.store.disk_reserve import missing_bytes
 from agent.store.gradual_files import remove_gradually
 from agent.store.list_folder import list_files, lists_folder
 from agent.store.lock import make_folder

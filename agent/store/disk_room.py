@@ -11,19 +11,15 @@ import shutil
 import time
 from collections import deque
 from contextlib import suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.errors import StoreError
+from agent.store.committer import Committer
+from agent.store.disk_reserve import reserve_bytes
+from agent.store.readers import Readers
+from agent.store.snapshot import SqliteSnapshot
 
-if TYPE_CHECKING:  # they would double the start-up time of each backup process
-    from agent.store.committer import Committer
-    from agent.store.readers import Readers
-    from agent.store.snapshot import SqliteSnapshot
-
-# The reserve is the smaller of these. Each shard has its own journal and write-ahead log.
-RESERVE_BYTES_PER_SHARD, RESERVE_PERCENT = 2**30, 10
 CHECK_S, SAMPLE_S = 1.0, 10.0
 # Each third of a trend includes the expiry of a key bucket. A shorter one would mistake the growth
 # between two expiries for a filling disk.
@@ -90,21 +86,10 @@ class DiskRoom:
             with suppress(OSError, StoreError):  # reported by the disk check and the readers
                 reusable = await readers.read(_free_page_bytes)
                 disk = await asyncio.to_thread(shutil.disk_usage, folder)
-                reserve = _reserve_bytes(disk.total, local_shards)
+                reserve = reserve_bytes(disk.total, local_shards)
                 self.note(time.monotonic(), disk.free - free_min_bytes, reusable, reserve)
                 committer.disk_low = self.low
             await asyncio.sleep(CHECK_S)
-
-
-def missing_bytes(folder: Path, free_min_bytes: int, local_shards: int, size_bytes: int) -> int:
-    """How much more space is needed for every shard to write `size_bytes` and keep the reserve."""
-    disk = shutil.disk_usage(folder)
-    needed = local_shards * size_bytes + _reserve_bytes(disk.total, local_shards) + free_min_bytes
-    return max(0, needed - disk.free)
-
-
-def _reserve_bytes(disk_bytes: int, local_shards: int) -> int:
-    return min(local_shards * RESERVE_BYTES_PER_SHARD, disk_bytes * RESERVE_PERCENT // 100)
 
 
 def _free_page_bytes(snapshot: SqliteSnapshot) -> int:

@@ -95,13 +95,12 @@ class ListFolder:
 
     They raise StoreError if the disk fails, and ValueError if a list is missing or corrupt.
 
-    Attributes:
+    Args:
         missing_bytes: how much more disk space a file of a given size needs beside the reserve.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.missing_bytes: Callable[[int], int] = lambda _size: 0
+    def __init__(self, folder: Path, missing_bytes: Callable[[int], int]) -> None:
+        self.folder, self._missing_bytes = folder, missing_bytes
         self._prefix, self._connections = f"{folder.absolute()}/", OpenLists()
         self._lock = threading.Lock()  # for changes of the folder
         self._windows: dict[str, dict[bytes, int]] = {}
@@ -165,7 +164,7 @@ class ListFolder:
         path = self.folder / f"{secrets.token_hex(8)}.part"
         try:
             make_folder(self.folder)
-            if missing := self.missing_bytes(size_bytes):
+            if missing := self._missing_bytes(size_bytes):
                 raise StoreError(f"{self.folder}: needs {missing:,} more bytes of disk space")
             yield path
         except (OSError, sqlite3.Error) as error:

@@ -179,7 +179,7 @@ def convert_before_split(database: Path, shards: int, *, dry_run: bool) -> None:
     try:
         with (
             closing(open_reader(database)) as db,
-            closing(ListFolder(lists_folder(database))) as lists,
+            closing(ListFolder(lists_folder(database), lambda _: 0)) as lists,  # no disk reserve
         ):
             spaces = old_spaces(db)
             if spaces and shards > 1:

@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from select import POLLIN, poll
@@ -38,6 +39,7 @@ from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.archive import Progress
+from agent.store.disk_reserve import missing_bytes
 from agent.store.finals import mark_unchanged
 from agent.store.flush import (
     DURABLE,
@@ -115,12 +117,13 @@ class SqliteStore:
     """An agent's SQLite file and its journal. A new file is created with the given identity.
 
     Opening replays the previous process's journal into the tables. Call `begin` before any write.
+    Lists of final standings leave the disk reserve free, and `free_min_bytes` above it.
 
     Raises:
         StoreError: the file is foreign, newer, corrupt, or belongs to another agent or ring.
     """
 
-    def __init__(self, path: Path, identity: Identity) -> None:
+    def __init__(self, path: Path, identity: Identity, free_min_bytes: int = 0) -> None:
         self.path = path
         self._memtable = Memtable()
         self._sealed: list[_Sealed] = []
@@ -159,7 +162,8 @@ class SqliteStore:
                 self._runs = Runs(self._reader)
             except sqlite3.Error as error:
                 raise StoreError(f"{path}: {damage(error)}") from error
-            self.lists = ListFolder(lists_folder(path))
+            lacking = partial(missing_bytes, path.parent, free_min_bytes, 1)
+            self.lists = ListFolder(lists_folder(path), lacking)
             on_failure.pop_all()
 
     # --- reading --------------------------------------------------------------------------------

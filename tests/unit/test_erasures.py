@@ -104,7 +104,7 @@ def test_new_list_omits_a_name_erased_after_it_was_sorted(tmp_path, is_while_wri
     before = a.state.erased
     a.must(Erase(b"m", KEY_16))
     erasures = iter([before if is_while_written else a.state.erased, a.state.erased])
-    with closing(ListFolder(tmp_path)) as lists:
+    with closing(ListFolder(tmp_path, lambda _: 0)) as lists:
         held = lists.add(space, NO_HEADER, rows, erasures.__next__, unpaced, members=2)
         with lists.open(held) as reader:
             assert [*reader.rows()] == [rows[0].erased(), rows[1]]

@@ -39,7 +39,7 @@ def erase(lists, *names, are_known=True):
 
 @pytest.fixture
 def lists(tmp_path):
-    with closing(ListFolder(tmp_path)) as folder:
+    with closing(ListFolder(tmp_path, lambda _: 0)) as folder:
         yield folder
 
 
@@ -60,7 +60,7 @@ def test_erasure_of_an_unlisted_member_opens_no_list(lists, tmp_path):
     for day in range(5):
         add(lists, b"day%d" % day, [b"ann", b"bob"])
     assert erase(lists, b"cy") == 0
-    with closing(ListFolder(tmp_path)) as restarted:
+    with closing(ListFolder(tmp_path, lambda _: 0)) as restarted:
         assert erase(restarted, b"cy") == 0
         assert erase(restarted, b"ann") == 5
 
@@ -72,7 +72,7 @@ def test_lists_are_searched_while_the_set_of_members_is_lost(lists, tmp_path, co
     (tmp_path / MEMBERS).unlink()
     if content is not None:
         (tmp_path / MEMBERS).write_bytes(content)
-    with closing(ListFolder(tmp_path)) as restarted:
+    with closing(ListFolder(tmp_path, lambda _: 0)) as restarted:
         assert erase(restarted, b"ann") == 1
         assert names_in(restarted, held) == [None, b"bob"]
         restarted.cover_all(unpaced)
@@ -109,9 +109,9 @@ def test_failed_write_leaves_the_folder_unchanged(lists, tmp_path):
     files = sorted(tmp_path.iterdir())
     with pytest.raises(ValueError, match="do not match"):
         add(lists, b"monday", [b"bob", b"ann"], expected=held.hash)
-    lists.missing_bytes = lambda size: size
-    with pytest.raises(StoreError, match="disk space"):
-        erase(lists, b"ann")
+    full = ListFolder(tmp_path, missing_bytes=lambda size: size)
+    with closing(full), pytest.raises(StoreError, match="disk space"):
+        erase(full, b"ann")
     assert sorted(tmp_path.iterdir()) == files
     assert lists.of(b"monday") == {held.hash: 2}
     assert names_in(lists, held) == [b"ann", b"bob"]

@@ -6,6 +6,7 @@ import asyncio
 import shutil
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -29,6 +30,7 @@ from agent.replica.received import Import
 from agent.replica.ring_changes import ChangeAgent
 from agent.retention import collector
 from agent.retention.due import look
+from agent.store import disk_reserve
 from agent.store.backup import opened
 from agent.store.committer import Committer
 from agent.store.lock import DATABASE
@@ -141,17 +143,18 @@ async def test_leaving_waits_for_a_peer_that_has_certified_but_lost_its_lists(
         assert shown(await rows(b, version=0)) == [(1, "p", 5), (2, "q", 4)]
 
 
-async def test_list_without_disk_space_delays_no_other_window(tmp_path):
+async def test_list_without_disk_space_delays_no_other_window(tmp_path, monkeypatch):
     async with ring_of(tmp_path, ("a",)) as ring:
         await with_cup(ring)
         a = ring.agents["a"]
         await fill(a, 1)
         await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
-        a.readers.store.lists.missing_bytes = lambda size: max(0, size - 1_000)
+        disk = SimpleNamespace(total=0, free=1_000)
+        monkeypatch.setattr(disk_reserve, "shutil", SimpleNamespace(disk_usage=lambda _: disk))
         ring.clock.ms = CLOSED
         await certified(ring, "daily")
         await eventually(lambda: "disk space" in a.certifier.status().trouble)
-        a.readers.store.lists.missing_bytes = lambda _size: 0
+        disk.free = 10**9
         await certified(ring)
         await eventually(lambda: a.certifier.status().trouble, equals="")
 

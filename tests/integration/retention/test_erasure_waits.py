@@ -92,7 +92,9 @@ async def test_outside_reader_causes_no_repeated_rewrite(api, rewrites, is_readi
 async def test_rewrite_keeps_the_disk_reserve(api, rewrites, monkeypatch):
     reserve = 100 * MB + api.services.config.agent.disk_free_min_bytes
     disk = SimpleNamespace(total=1_000 * MB, free=reserve + 1)
-    monkeypatch.setattr("agent.store.disk_room.shutil", SimpleNamespace(disk_usage=lambda _: disk))
+    monkeypatch.setattr(
+        "agent.store.disk_reserve.shutil", SimpleNamespace(disk_usage=lambda _: disk)
+    )
     await erase_until_blocked(api, "disk reserve")
     assert rewrites.count == 0
     disk.free += 10 * MB
