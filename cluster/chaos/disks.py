@@ -71,7 +71,7 @@ def majors_of(cells: Cells) -> Majors:
 
 def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> Loss:
     """What is lost with the cells `gone`, given those of all remaining disks."""
-    members = set()
+    members = {(board, "") for board in boards_losing_lists(gone, others)}
     for key, value in gone.items():
         if any(key in other and other[key] >= value for other in others):
             continue
@@ -81,20 +81,20 @@ def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> 
         elif packed == MARKS_SPACE:
             if slot[0] in CERTIFICATES and (space := decode_space(member)) is not None:
                 members.add((space.board, ""))
-        elif not packed:
-            members |= {(board, "") for board in _certifying_boards(slot[1:], [gone, *others])}
-        elif (space := decode_space(packed)) is not None:
+        elif packed and (space := decode_space(packed)) is not None:
             members.add((space.board, member.decode(errors="replace")))
     return Loss(agent, at_s, only_on(majors_of(gone), map(majors_of, others)), frozenset(members))
 
 
-def _certifying_boards(hash_: bytes, disks: Iterable[Cells]) -> set[str]:
-    """The board that has a certificate for a list, if any."""
+def boards_losing_lists(gone: Cells, others: Collection[Cells]) -> set[str]:
+    """The boards with a certified list that is on none of the remaining disks."""
+    lost = [key for key in gone if not key[1] and not any(key in other for other in others)]
     return {
         space.board
-        for cells in disks
+        for *_, name in lost
+        for cells in (gone, *others)
         for (_, packed, member, slot), value in cells.items()
-        if packed == MARKS_SPACE and slot[0] in CERTIFICATES and hash_ in value[2]
+        if packed == MARKS_SPACE and slot[0] in CERTIFICATES and name[1:] in value[2]
         if (space := decode_space(member)) is not None
     }
 

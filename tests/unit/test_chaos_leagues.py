@@ -2,7 +2,11 @@
 
 import pytest
 
-from cluster.chaos.leagues import Season, Served
+from agent.boards.finals import Certificate, versioned_key
+from agent.crdt.slot import Kind
+from agent.crdt.space import Space, encode_space
+from cluster.chaos.disks import FINAL_ROWS, boards_losing_lists
+from cluster.chaos.leagues import BOARD, Season, Served
 from cluster.expected_leagues import Seated
 
 FIRST = [(Seated("ann", "bronze/1-1", 5), "up"), (Seated("bob", "bronze/1-1", 3), None)]
@@ -31,3 +35,13 @@ def test_correct_season_passes_even_without_lost_entries():
 )
 def test_mistake_is_named(mistake, problem):
     assert problem in wrong(**mistake)[0]
+
+
+def test_only_the_last_copy_of_a_certified_list_counts_as_lost():
+    space, hash_ = encode_space(Space(BOARD, 0, bytes(8), "season:round:1")), b"h" * 32
+    key = versioned_key(Kind.CERTIFICATE, space, 0, "eu")
+    certificate = {(0, *key): (1, 0, Certificate(0, hash_, 2, ("eu", "us")).packed())}
+    copy = {(0, b"", b"", FINAL_ROWS + hash_): (0, 0, b"")}
+    assert boards_losing_lists(copy, [certificate, {}]) == {BOARD}
+    assert boards_losing_lists(copy | certificate, [{}, copy]) == set()
+    assert boards_losing_lists(copy, [{}]) == set()
