@@ -1,6 +1,6 @@
 """Operations of garbage collection: set retention marks, delete cells, confirm erasures.
 
-agent/retention/collector.py decides what is due.
+agent/retention/due.py decides what is due.
 """
 
 from __future__ import annotations

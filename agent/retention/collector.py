@@ -13,7 +13,7 @@ again. An agent that was removed from the ring does nothing. An agent that has n
 marks and drops no names. Marks and lifted bans can't be undone, so they need a confirmed time
 (agent/ring_clock.py).
 
-The stages of an erasure are in agent/retention/eraser.py.
+due.py decides what expires, and eraser.py has the stages of an erasure.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from operator import is_not
-from typing import TypeVar
 
 import structlog
 
@@ -31,15 +30,10 @@ from agent.background_loop import BackgroundLoop
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.errors import TallyringError
-from agent.replica.collection import (
-    DeleteCells,
-    DropSpaces,
-    SetRetentionMarks,
-)
-from agent.replica.moderation import LiftExpiredBans
+from agent.replica.collection import DeleteCells, SetRetentionMarks
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import Look, SharedExpiry, look, passing_marks
+from agent.retention.due import Look, SharedExpiry, look, removal
 from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
 from agent.store.commit_queue import CommitQueue
@@ -49,9 +43,7 @@ from agent.store.readers import Readers
 from agent.store.repeated_read import RepeatedRead
 
 logger = structlog.get_logger()
-Item = TypeVar("Item")
 
-BATCH_MAX = 200  # marks or lifted bans in one transaction
 REST_MIN_S = 0.02  # between two chunks
 
 
@@ -122,13 +114,13 @@ class Collector:
         self._queue = queue
         self._readers = readers
         self._confirmed_ms = confirmed_ms
-        self._heard = HeardTime(wall_ms)
+        self._heard, self._wall_ms = HeardTime(), wall_ms
         self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._seen = _watched(queue.state)
         self._looks = ScanTimer(interval_s)
         self._look, self._look_read = Look(), RepeatedRead[Look](readers)
-        self._collecting: list[bytes] = []
+        self._collecting: Sequence[bytes] = ()
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.eraser = Eraser(
             queue, readers, shown, self._drop, self._damaged, cutoff, missing_bytes, needs_names
@@ -189,58 +181,47 @@ class Collector:
         self.counts.forgotten = self.eraser.forgotten
         return collected or purge_rest_s is not None
 
-    # --- marks, bans ------------------------------------------------------------------------
-
     async def _set_marks(self, state: State) -> None:
-        """Set the marks that are due, lift expired bans, and find the collected spaces.
-
-        The state is older than the snapshot that is read. So everything that its version vector
-        acknowledges is in the file.
-        """
-        confirmed_ms, damaged = self._confirmed_ms(), frozenset(self._damaged)
-        now_ms, promises = confirmed_ms or 0, state.caught_up and confirmed_ms is not None
-        awaits_seeds, shared = bool(self._awaited_seeds()), self._shared_expiry()
-        heard_ms = 0 if self._queue.is_revising else self._heard.at(state, now_ms)
+        """Set the marks that are due, lift expired bans, and find the collected spaces."""
+        now_ms, heard_ms = self._confirmed_ms(), 0
+        if not self._queue.is_revising:
+            heard_ms = self._heard.at(state, self._wall_ms(), now_ms or 0)
         with self._looks.scanning():
             self._look = due = await self._look_read.run(
                 look,
                 state.updated(times={}),  # they change with every exchange
                 now_ms,
-                damaged,
-                promises=promises,
-                shared=shared,
-                awaits_seeds=awaits_seeds,
-                heard_ms=heard_ms,
+                heard_ms,
+                damaged=frozenset(self._damaged),
+                shared=self._shared_expiry(),
+                awaits_seeds=bool(self._awaited_seeds()),
             )
         self._damaged -= due.mended
-        self._collecting = list(due.collected)
-        for marks in _parts(due.due_marks):
-            await self._queue.submit(SetRetentionMarks(tuple(marks)))
-            self.counts.marks += len(marks)
-            for mark in marks:
-                place = window_fields(mark.series) | {"window": mark.window.id}
-                logger.debug("retention_mark_set", **place, kind=mark.kind.name.lower())
-        for bans in _parts(state.bans.over(now_ms)):
-            if await self._change(LiftExpiredBans(tuple(bans))):
-                self.counts.lifted += len(bans)
-                logger.debug("expired_bans_lifted", bans=len(bans))
-
-    async def _change(self, operation: LiftExpiredBans | DeleteCells) -> bool:
-        return bool((await self._queue.submit(operation)).changed)
-
-    # --- collecting -------------------------------------------------------------------------
+        self._collecting = due.collected
+        for operation in due.operations:
+            answer = await self._queue.submit(operation)
+            if isinstance(operation, SetRetentionMarks):
+                self.counts.marks += len(operation.marks)
+                for mark in operation.marks:
+                    place = window_fields(mark.series) | {"window": mark.window.id}
+                    logger.debug("retention_mark_set", **place, kind=mark.kind.name.lower())
+            elif answer.changed:
+                self.counts.lifted += len(operation.bans)
+                logger.debug("expired_bans_lifted", bans=len(operation.bans))
 
     async def _collect(self) -> bool:
         """Drop the next collected spaces; returns whether there are more."""
-        spaces = tuple(self._collecting[:BATCH_MAX])
-        if not spaces:
+        if not self._collecting:
             return False
-        for marks in _parts(await self._readers.read(partial(passing_marks, spaces=spaces))):
-            await self._drop(marks)
+        plan = partial(removal, collected=self._collecting, damaged=frozenset(self._damaged))
+        deletions, drop = await self._readers.read(plan)
+        for deletion in deletions:
+            await self._drop(deletion.keys)
+        spaces = drop.spaces
         if not self._readers.store.view.spaces().isdisjoint(spaces):
             await self._readers.flush()  # otherwise the writer thread would wait for this
         sizes = await self._readers.read(lambda snapshot: [*map(snapshot.stored_cells, spaces)])
-        self.counts.dropped += (await self._queue.submit(DropSpaces(spaces))).changed
+        self.counts.dropped += (await self._queue.submit(drop)).changed
         for space, cells in zip(spaces, sizes, strict=True):
             logger.debug("cells_deleted", cells=cells, **window_fields(space))
         self._collecting = [space for space in self._collecting if space not in spaces]
@@ -252,7 +233,7 @@ class Collector:
         if not keys:
             return False
         pace = Pace()
-        changed = await self._change(DeleteCells(keys))
+        changed = bool((await self._queue.submit(DeleteCells(keys))).changed)
         self._rest_s = max(self._rest_s, pace.due_s())
         self.counts.dropped += len(keys) if changed else 0
         logger.debug("cells_deleted", cells=len(keys))
@@ -262,7 +243,3 @@ class Collector:
 def _watched(state: State) -> tuple[object, ...]:
     """The parts of a state whose changes wake the loop."""
     return state.marks, state.bans, state.erased, state.ring
-
-
-def _parts(items: Sequence[Item]) -> list[Sequence[Item]]:
-    return [items[start : start + BATCH_MAX] for start in range(0, len(items), BATCH_MAX)]

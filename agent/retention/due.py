@@ -1,11 +1,14 @@
-"""Looks up which windows are due, by the rules of boards/due_marks.py."""
+"""Decides what expires: the marks that are due, the bans to lift and the spaces to drop.
+
+The collector and the simulator both commit the operations that these functions return.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.due_marks import DueMark, Holds, due_marks
@@ -15,10 +18,16 @@ from agent.crdt.cell import Key
 from agent.crdt.fingerprint import Stored, is_intact
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, shape_prefix
+from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
 from agent.replica.features import ONE_LIST
+from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
 from agent.store.finals import final_in
 from agent.store.reads import Snapshot
+
+Item = TypeVar("Item")
+
+BATCH_MAX = 200  # marks, lifted bans or spaces in one transaction
 
 
 class SharedExpiry(NamedTuple):
@@ -35,13 +44,14 @@ class SharedExpiry(NamedTuple):
 
 
 class Look(NamedTuple):
-    """The marks that are due, and the state of collection; see CollectorStatus.
+    """What is due, and the state of collection; see CollectorStatus.
 
+    operations: to be committed in this order.
     collected: the collected spaces of which cells or passing marks are still here.
-    mended: cells that were damaged, and are not any more.
+    mended: cells that were corrupt, and have been repaired.
     """
 
-    due_marks: Sequence[DueMark] = ()
+    operations: Sequence[SetRetentionMarks | LiftExpiredBans] = ()
     collected: Sequence[bytes] = ()
     held: Mapping[str, int] = {}
     mended: frozenset[Key] = frozenset()
@@ -50,26 +60,25 @@ class Look(NamedTuple):
 def look(
     snapshot: Snapshot,
     state: State,
-    now_ms: int,
-    damaged: Iterable[Key],
+    now_ms: int | None,
+    heard_ms: int,
     *,
-    promises: bool,
+    damaged: Iterable[Key] = (),
     shared: SharedExpiry | None = None,
     awaits_seeds: bool = False,
-    heard_ms: int | None = None,
 ) -> Look:
-    """Compare spaces with marks.
+    """Compare spaces with marks. An agent that has not caught up sets no marks.
 
     Args:
-        promises: whether this agent may set marks now.
-        heard_ms: up to when it has all agents' writes, by default `now_ms`.
+        state: no newer than the snapshot, which thus has every write that its vector acknowledges.
+        now_ms: None while the time is not confirmed, because none of this can be undone.
+        heard_ms: up to when this agent has all agents' writes (heard_time.py).
     """
-    heard_ms = now_ms if heard_ms is None else heard_ms
     marks, agents = state.marks, state.ring.names()
     groups = [*marks.grouped(snapshot.spaces())]
     spaces = [group[0] for group in groups]
     due: list[DueMark] = []
-    if promises and state.agent in agents:
+    if now_ms is not None and state.caught_up and state.agent in agents:
         # Shard 0 needs every shard's marks for these, even if it has no cells.
         series = set() if shared is None else shared_series(state.catalog)
         due = due_marks(
@@ -100,17 +109,29 @@ def look(
         elif marks.closed_by(state.agent, place.series, place.window):
             held.update(dict.fromkeys(marks.behind(place.series, place.window, agents), len(group)))
     mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
-    return Look(due, sorted(collected), held, mended)
+    lifts = map(LiftExpiredBans, _batches(state.bans.over(now_ms or 0)))
+    return Look([*map(SetRetentionMarks, _batches(due)), *lifts], sorted(collected), held, mended)
 
 
-def passing_marks(snapshot: Snapshot, spaces: Iterable[bytes]) -> list[Key]:
-    """The marks about the finals of collected spaces that are deleted with them."""
-    return [
-        (MARKS_SPACE, space, slot)
+def removal(
+    snapshot: Snapshot, collected: Sequence[bytes], damaged: Collection[Key] = ()
+) -> tuple[list[DeleteCells], DropSpaces]:
+    """The operations that delete the first collected spaces: their passing marks, then their cells.
+
+    Corrupt marks are kept until they are repaired, because the whole operation would fail.
+    """
+    spaces = tuple(collected[:BATCH_MAX])
+    marks = [
+        key
         for space in spaces
         for slot, _ in snapshot.slots_of(MARKS_SPACE, space)
-        if slot[0] in PASSING_KINDS
+        if slot[0] in PASSING_KINDS and (key := (MARKS_SPACE, space, slot)) not in damaged
     ]
+    return [*map(DeleteCells, _batches(marks))], DropSpaces(spaces)
+
+
+def _batches(items: Sequence[Item]) -> Iterator[tuple[Item, ...]]:
+    return (tuple(items[start : start + BATCH_MAX]) for start in range(0, len(items), BATCH_MAX))
 
 
 def _waiting(

@@ -153,7 +153,7 @@ class Eraser:
         if not self._damaged.isdisjoint(left.cells):
             purge.is_whole = False
             self.waits.note("corrupt", "a cell is corrupt", "run 'tallyring audit --repair'")
-        if purge.has_read_cells and purge.is_whole and state is not None:
+        if purge.cells.done and purge.is_whole and state is not None:
             self._without_cells = len(state.erased)
         if purge.done:
             self._pass = None

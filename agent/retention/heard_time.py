@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from agent.replica.state import State
 
 
@@ -14,14 +12,13 @@ class HeardTime:
     reading of both, and uses that reading once replication has passed it.
     """
 
-    def __init__(self, wall_ms: Callable[[], int]) -> None:
-        self._wall_ms = wall_ms
+    def __init__(self) -> None:
         self._reading: tuple[int, int] | None = None  # wall clock, boards' clock
         self._heard_ms = 0
 
-    def at(self, state: State, now_ms: int) -> int:
-        """Return the time, given the boards' clock now. Call it regularly."""
-        reading = self._wall_ms(), now_ms
+    def at(self, state: State, wall_ms: int, now_ms: int) -> int:
+        """Return the time, given both clocks now. Call it regularly."""
+        reading = wall_ms, now_ms
         times = (state.times.get(peer.name, 0) for peer in state.ring.peers_of(state.agent))
         replicated_ms = min(times, default=reading[0])
         if self._reading is None or reading[0] <= max(replicated_ms, self._reading[0]):

@@ -11,7 +11,7 @@ accepted once its tombstone is here, so the part that was read stays clean.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
@@ -27,6 +27,7 @@ from agent.limits import SLOT_BYTES_MAX
 from agent.store.list_folder import ListFolder
 from agent.store.old_lists import OldChunk, old_chunk_after
 from agent.store.pace import Pace
+from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 1_000  # read in one step
@@ -54,46 +55,31 @@ class PurgeStep(NamedTuple):
     ids: frozenset[bytes] = frozenset()
 
 
-class Purge:
-    """One pass over the file for some tombstones. It changes only the lists.
+class CellSearch:
+    """One pass over the cells for some tombstones. The simulator runs it too.
 
     Args:
         erased: all erasures; the pass reports every cell that one of them forbids.
         names: those for which the pass is made; None if some are unknown: then every cell is read.
     """
 
-    def __init__(
-        self, erased: Erasures, names: Collection[bytes] | None, lists: ListFolder
-    ) -> None:
-        self.erased = erased
-        self._lists: Iterator[None] = lists.erasing(erased, names, Pace())
-        self._names = sorted(names or ())
-        self._everywhere = names is None
-        self._space, self._after = b"", _START
-        self._slot = b""
-        self.has_read_cells = False
-        self._rowid: int | None = 0  # of the old chunk that was read last; None after all
+    def __init__(self, erased: Erasures, names: Collection[bytes] | None) -> None:
+        self._erased, self._names, self._everywhere = erased, sorted(names or ()), names is None
+        self._space, self._after, self._slot = b"", _START, b""
         self.done = False
-        self.is_whole = True  # until a damaged cell has to stay
 
-    def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
+    def step(self, snapshot: Snapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""
-        if self._names:
-            cells: list[Key] = []
-            looked, spaces = 0, snapshot.spaces()
-            while self._names and looked < SPACES_MAX:
-                found = self._seek(snapshot, spaces)
-                cells, looked = cells + found.cells, looked + found.looked + 1
-            return PurgeStep(cells, looked)
-        if not self.has_read_cells:
+        if not self._names:
             return self._scan(snapshot)
-        if self._rowid is not None:
-            return self._read_old_chunk(snapshot, self._rowid)
-        until_s = time.monotonic() + LISTS_STEP_S
-        self.done = not any(time.monotonic() > until_s for _ in self._lists)
-        return PurgeStep([], 0)
+        cells: list[Key] = []
+        looked, spaces = 0, snapshot.spaces()
+        while self._names and looked < SPACES_MAX:
+            found = self._seek(snapshot, spaces)
+            cells, looked = cells + found.cells, looked + found.looked + 1
+        return PurgeStep(cells, looked)
 
-    def _seek(self, snapshot: SqliteSnapshot, spaces: Sequence[bytes]) -> PurgeStep:
+    def _seek(self, snapshot: Snapshot, spaces: Sequence[bytes]) -> PurgeStep:
         """The cells of one name as a member, in the next spaces."""
         name = self._names[-1]
         cells: list[Key] = []
@@ -113,7 +99,7 @@ class Purge:
         self._space, self._slot = b"", b""
         return PurgeStep(cells, looked)
 
-    def _scan(self, snapshot: SqliteSnapshot) -> PurgeStep:
+    def _scan(self, snapshot: Snapshot) -> PurgeStep:
         """The next cells that may have a name in their slot or body."""
         looked = 0
         while looked < SPACES_MAX:
@@ -126,14 +112,14 @@ class Purge:
                 self._after = (page[-1].row.member, page[-1].row.slot)
             else:
                 following = snapshot.space_after(self._space)
-                self.has_read_cells = following is None
+                self.done = following is None
                 self._space, self._after = following or b"", _START
             cells = [cell.row.key for cell in page if self._forbids(cell.row)]
-            if page or self.has_read_cells:
+            if page or self.done:
                 return PurgeStep(cells, looked)
         return PurgeStep([], looked)
 
-    def _may_name(self, snapshot: SqliteSnapshot, space: bytes) -> bool:
+    def _may_name(self, snapshot: Snapshot, space: bytes) -> bool:
         """Whether to read each cell of a space. All have the same rule, so the first one tells."""
         if self._everywhere:
             return space != ERASED_SPACE
@@ -144,6 +130,34 @@ class Purge:
             return False
         row = first[0].row
         return row.member == SKETCH_MEMBER or row.slot[0] not in _WITHOUT_ACTORS
+
+    def _forbids(self, row: Row) -> bool:
+        """Whether an erasure forbids a row. A damaged row is repaired first."""
+        named = type(row.member) is bytes and type(row.slot) is bytes and bool(row.slot)
+        return named and is_row(row) and self._erased.forbids(row)
+
+
+class Purge:
+    """A `CellSearch`, followed by a pass over old rows and the lists. It changes only the lists."""
+
+    def __init__(
+        self, erased: Erasures, names: Collection[bytes] | None, lists: ListFolder
+    ) -> None:
+        self.erased, self.cells = erased, CellSearch(erased, names)
+        self._lists = lists.erasing(erased, names, Pace())
+        self._rowid: int | None = 0  # of the old chunk that was read last; None after all
+        self.done = False
+        self.is_whole = True  # until a damaged cell has to stay
+
+    def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
+        """As `CellSearch.step`."""
+        if not self.cells.done:
+            return self.cells.step(snapshot)
+        if self._rowid is not None:
+            return self._read_old_chunk(snapshot, self._rowid)
+        until_s = time.monotonic() + LISTS_STEP_S
+        self.done = not any(time.monotonic() > until_s for _ in self._lists)
+        return PurgeStep([], 0)
 
     def _read_old_chunk(self, snapshot: SqliteSnapshot, rowid: int) -> PurgeStep:
         chunk = old_chunk_after(snapshot.connection, rowid)
@@ -156,8 +170,3 @@ class Purge:
             names = []
         ids = frozenset(each.id for each in map(self.erased.find, names) if each is not None)
         return PurgeStep([], CHUNK_ROWS, chunk if ids else None, ids)
-
-    def _forbids(self, row: Row) -> bool:
-        """Whether an erasure forbids a row. A damaged row is repaired first."""
-        named = type(row.member) is bytes and type(row.slot) is bytes and bool(row.slot)
-        return named and is_row(row) and self.erased.forbids(row)

@@ -35,6 +35,7 @@ from agent.replica.operation import Answer, Merged, Operation
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, CaughtUp, ChangeAgent, Fence, RetireIncarnation
 from agent.replica.state import Alarms, State
+from agent.retention.heard_time import HeardTime
 from agent.startup.identity import Evidence, StartRecord, decide
 from agent.store.committer import Committer
 from agent.store.identity import Identity
@@ -57,6 +58,8 @@ class SimulatedAgent:
     seeds: the members that its configuration names.
     served: the state that the last reply was made from.
     certifying: the host of its certifier.
+    uncommitted, looked: the rest of an interrupted collector's turn, and its state and time.
+    purged: the IDs of the erasures whose names it has deleted.
     seen: what happened to it that a run must prove (a Counter that all agents share).
     """
 
@@ -85,6 +88,9 @@ class SimulatedAgent:
         self._ahead: dict[int, list[Merge]] = {}
         self._departure: Departure | None = None
         self._know_removal: set[int] = set()
+        self.uncommitted: Sequence[Operation] = ()
+        self.looked: tuple[State, int] | None = None
+        self.purged, self.heard = set[bytes](), HeardTime()
         self.committer = Committer(disk, self.new_identity)
         self.certifying = Certifying(disk, lambda: self.state, self.run, chance, seen)
 

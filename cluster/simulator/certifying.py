@@ -104,7 +104,6 @@ def sorted_shard(disk: Disk, placed: BoardWindow, state: State) -> tuple[Summed,
 class Certifying:
     """The host, and what the process remembers of final standings.
 
-    purged: the IDs of the erased names that were removed from its lists.
     followed: the windows whose sums have changed since they were last checked.
     changes, feed_revision: of certificates, and up to where the feed has read them.
     listeners: called after each commit.
@@ -135,7 +134,7 @@ class Certifying:
         self._turn: Task | None = None
         self._fetch: Task | None = None
         self._wanted: dict[Held, bool] = {}  # whether an attempt has failed
-        self.purged, self.followed = set[bytes](), set[bytes]()
+        self.followed = set[bytes]()
         self.changes = FinalChanges()
         self.feed_revision: Revision | None = None
         self.cutoff = Cutoff(self.state, self.confirmed_ms, self.steady_s, ATTEMPTS_MAX)

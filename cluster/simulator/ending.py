@@ -211,7 +211,7 @@ class Ending:
         for place in self._places:
             if place.agent is not None and not place.gone and world.settings.keeps:
                 place.agent.certifying.wait_out_cutoff()
-                keeping.keep(place.agent, 1_000, world.clock(place.index), world.seen)
+                keeping.keep(place.agent, keeping.COMMITS_MAX, world.clock(place.index), world.seen)
                 world.certify(place.index, MOVES_MAX)
                 world.problems += world.finals.payouts.poll(place.agent)
                 world.changed(place.index)

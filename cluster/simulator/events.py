@@ -215,14 +215,11 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """An agent does its housekeeping: marks, what may be dropped, bans that have ended.
-
-    cells_max: how many cells it drops at once.
-    """
+    """A turn of an agent's collector, which is interrupted after `commits_max` commits."""
 
     at: int
     place: int
-    cells_max: int = 1_000
+    commits_max: int = 1_000
 
 
 @dataclass(frozen=True, slots=True)

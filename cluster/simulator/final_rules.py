@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
+from typing import Any
 
 from agent.boards.finals import Final, Step, content_digest, next_step
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
 from agent.replica.final_marks import SayFinal
-from agent.replica.state import State
+from agent.retention.due import look
 from cluster.simulator import keeping
 
 FINAL_RULES = {
@@ -45,8 +46,8 @@ def changes() -> dict[str, Changes]:
         "4": [(steps, "content_digest", _without_names(content_digest))],
         "5": [(RetentionMarks, "settled", _closed_by_all)],
         "6": [
-            (steps, "may_say", _as_if_complete(steps.may_say)),
-            (keeping, "promises", lambda _state: True),
+            (steps, "may_say", _as_if_complete(steps.may_say, 2)),
+            (keeping, "look", _as_if_complete(look, 1)),
         ],
     }
 
@@ -105,8 +106,9 @@ def _without_names(original: Callable[..., bytes]) -> Callable[..., bytes]:
     return digest
 
 
-def _as_if_complete(original: Callable[..., bool]) -> Callable[..., bool]:
-    def may(space: bytes, final: Final, state: State) -> bool:
-        return original(space, final, replace(state, caught_up=True))
+def _as_if_complete(original: Callable[..., object], state_at: int) -> Callable[..., object]:
+    def call(*arguments: Any, **named: object) -> object:
+        state = replace(arguments[state_at], caught_up=True)
+        return original(*arguments[:state_at], state, *arguments[state_at + 1 :], **named)
 
-    return may
+    return call

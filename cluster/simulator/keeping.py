@@ -1,7 +1,7 @@
 """Garbage collection and moderation of a simulated agent, and what must hold of them.
 
-What agent/retention/collector.py does on a timer, with the same pure functions and operations.
-Here an event says when.
+The product decides what expires and which cells an erasure deletes; an event says when. Erasures
+are confirmed without the stages that need real files or Redis (agent/retention/eraser.py).
 """
 
 from __future__ import annotations
@@ -12,18 +12,13 @@ from agent.boards.rules.base import Group
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.entry import Entry
-from agent.replica.collection import (
-    ConfirmErasures,
-    DeleteCells,
-    DropSpaces,
-    ForgetNames,
-    SetRetentionMarks,
-)
+from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames, SetRetentionMarks
 from agent.replica.entries import Write
-from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
+from agent.replica.moderation import Erase, LiftBan, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import look, passing_marks
+from agent.retention.due import Look, look, removal
+from agent.retention.purge import CellSearch
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
@@ -31,65 +26,65 @@ from cluster.simulator.events import Contrary, Moderate
 from cluster.simulator.prizes import in_oldest_window
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
+COMMITS_MAX = 1_000  # more than any turn has
 COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
 ENTRY_KINDS = b"+-MLCKHFOPNQU"
 
 
-def keep(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:
-    """Do what is due at an agent."""
+def keep(agent: SimulatedAgent, commits_max: int, now_ms: int, seen: Counter[str]) -> None:
+    """Run the collector for some commits; after an interruption, to the end of its next turn."""
     if not agent.takes_part:
         return
     agent.settle(now_ms)
-    state, shared = agent.state, agent.certifying.certifier.expiry()
-    snapshot = agent.disk.snapshot()
-    due = look(snapshot, state, now_ms, (), promises=promises(state), shared=shared).due_marks
-    for mark in due:
-        seen[MARKED[mark.kind]] += 1
-    operations: list[Operation] = [SetRetentionMarks(tuple(due))] if due else []
-    over = agent.state.bans.over(now_ms)
-    if over:
-        operations.append(LiftExpiredBans(tuple(over)))
-        seen["ban ended"] += len(over)
-    if operations:
-        agent.run(operations, now_ms)
-    _drop(agent, cells_max, now_ms, seen)
-    if agent.certifying.cutoff.erasures() is None:
-        _erasures(agent, now_ms, seen)
-
-
-def promises(state: State) -> bool:
-    """Whether an agent may promise anything: it has read what it once knew."""
-    return state.caught_up
-
-
-def _drop(agent: SimulatedAgent, cells_max: int, now_ms: int, seen: Counter[str]) -> None:
-    """Remove what may not be here any more, a part at a time."""
-    snapshot = agent.disk.snapshot()
-    spaces = tuple(look(snapshot, agent.state, now_ms, (), promises=False).collected[:cells_max])
-    if spaces:
-        cells = agent.disk.cells
-        agent.run([DeleteCells(tuple(passing_marks(snapshot, spaces))), DropSpaces(spaces)], now_ms)
+    for operation in agent.uncommitted:
+        seen["collector resumed"] += 1
+        agent.run([operation], now_ms)
+        commits_max = COMMITS_MAX
+    due = _look(agent, now_ms)
+    for operation in due.operations:
+        if isinstance(operation, SetRetentionMarks):
+            seen.update(MARKED[mark.kind] for mark in operation.marks)
+        else:
+            seen["ban ended"] += len(operation.bans)
+    agent.uncommitted = due.operations[commits_max:]
+    agent.looked = (agent.state, now_ms) if agent.uncommitted else agent.looked
+    for operation in due.operations[:commits_max]:
+        agent.run([operation], now_ms)
+    if agent.uncommitted:
+        return
+    if collected := (_look(agent, now_ms) if due.operations else due).collected:
+        cells, (deletions, drop) = agent.disk.cells, removal(agent.disk.snapshot(), collected)
+        agent.run([*deletions, drop], now_ms)
         seen["cells dropped"] += max(0, cells - agent.disk.cells)
-    erased = agent.certifying.cutoff.erasures()
-    erased = agent.state.erased if erased is None else erased
-    if len(erased):
-        keys = [row.key for _, row in agent.disk.rows() if erased.forbids(row)]
-        if keys:
-            seen["cells erased"] += len(keys)
-            agent.run([DeleteCells(tuple(keys))], now_ms)
-    ids = {tombstone.id for tombstone in erased.all()}
-    if ids - agent.certifying.purged:
-        agent.certifying.purged |= ids
+    _erase(agent, now_ms, seen)
+
+
+def _look(agent: SimulatedAgent, now_ms: int) -> Look:
+    state, shared = agent.state, agent.certifying.certifier.expiry()
+    heard_ms = agent.heard.at(state, now_ms, now_ms)
+    return look(agent.disk.snapshot(), state, now_ms, heard_ms, shared=shared)
+
+
+def _erase(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:
+    """Purge up to a moderation cutoff; without one, also confirm erasures and forget names."""
+    before_cutoff = agent.certifying.cutoff.erasures()
+    erased = agent.state.erased if before_cutoff is None else before_cutoff
+    if ids := {tombstone.id for tombstone in erased.all()} - agent.purged:
+        agent.purged |= ids
+        names = [each.name for each in erased.unfinished() if each.name and each.id in ids]
+        search = CellSearch(erased, names if len(names) == len(ids) else None)
+        while not search.done:
+            if keys := search.step(agent.disk.snapshot()).cells:
+                seen["cells erased"] += len(keys)
+                if isinstance(agent.run([DeleteCells(tuple(keys))], now_ms)[0], Exception):
+                    agent.purged -= ids
+                    return
         seen["name taken out of a final"] += agent.disk.purge_lists(erased)
-
-
-def _erasures(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:
-    names = [member.name for member in agent.state.ring.active()]
-    unfinished = agent.state.erased.unfinished()
-    if ids := sorted(each.id for each in unfinished if agent.name not in each.confirmed):
-        agent.run([ConfirmErasures(tuple(ids))], now_ms)
-    ripe = agent.state.erased.ripe(names)
-    if ripe and agent.state.caught_up:
+    if before_cutoff is not None:
+        return
+    if new := sorted(each.id for each in erased.unfinished() if agent.name not in each.confirmed):
+        agent.run([ConfirmErasures(tuple(new))], now_ms)
+    if agent.state.caught_up and (ripe := agent.state.erased.ripe(agent.state.ring.names())):
         seen["name forgotten"] += 1
         agent.run([ForgetNames(ripe)], now_ms)
 
@@ -180,8 +175,10 @@ def written_problems(agent: SimulatedAgent, rows: list[Row], now_ms: int) -> lis
     cells = agent.disk.values()
     gone = plain.Gone(cells)
     for row in rows:
-        if row.space == plain.MARKS and row.slot[:1] in (b"c", b"g"):
-            problems += _mark_problems(agent, row, now_ms)
+        is_mark = row.space == plain.MARKS and row.slot[:1] in (b"c", b"g")
+        # A mark of an interrupted turn had to be due when the collector looked.
+        if is_mark and (not agent.looked or _mark_problems(agent, row, *agent.looked)):
+            problems += _mark_problems(agent, row, agent.state, now_ms)
         if row.space[1:2] == b"~" or not plain.split(row.space)[1].startswith(WINDOWS):
             continue
         if row.slot[0] not in ENTRY_KINDS or row.slot.startswith(b"C~erased:"):
@@ -193,20 +190,20 @@ def written_problems(agent: SimulatedAgent, rows: list[Row], now_ms: int) -> lis
     return problems
 
 
-def _mark_problems(agent: SimulatedAgent, row: Row, now_ms: int) -> list[str]:
+def _mark_problems(agent: SimulatedAgent, row: Row, state: State, now_ms: int) -> list[str]:
     prefix, _ = plain.split(row.member)
-    board = agent.state.catalog.find(prefix[1 : 1 + prefix[0]].decode())
+    board = state.catalog.find(prefix[1 : 1 + prefix[0]].decode())
     if board is None or board.definition is None:
         return [f"{agent.name} set a mark of a board that it does not know"]
     window = row.body.decode()
     in_use = {counted.marks for counted in board.counted}
-    if row.slot[:1] == b"g" and row.member not in in_use and not window.startswith("keys:"):
+    if row.member not in in_use and not window.startswith("keys:"):
         # A removed series is due as soon as every agent has acknowledged it.
-        names = agent.state.ring.names()
+        names = state.ring.names()
         acks = [agent.disk.value((*row[:2], b"a" + name.encode())) for name in names]
-        if all(ack is not None and ack[2] >= row.body for ack in acks):
+        if row.slot[:1] == b"g" and all(ack is not None and ack[2] >= row.body for ack in acks):
             return []
-        return [f"{agent.name} collected the removed {window} without every acknowledgement"]
+        return [f"{agent.name} set {row.slot[:1]!r} for the removed {window} too early"]
     closes_ms, ends_ms = plain.times_of(board.definition, window)
     due_ms = ends_ms if row.slot[:1] == b"g" else closes_ms
     if due_ms > now_ms:

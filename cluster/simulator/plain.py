@@ -327,9 +327,10 @@ def times_of(definition: Definition, window: str) -> tuple[int, int]:
     if name == "keys":
         end_ms = (int(rest) + 1) * BUCKET_MS + duration_ms(definition.key_retention or "1h")
         return end_ms, end_ms
-    at_ms = start_of(window)
-    frame = next(frame for frame in frames(definition, at_ms) if frame.id == window)
-    return frame.closes_ms, frame.ends_ms
+    for frame in () if window == "all" else frames(definition, start_of(window)):
+        if frame.id == window:
+            return frame.closes_ms, frame.ends_ms
+    return _FOREVER, _FOREVER
 
 
 def start_of(window: str) -> int:

@@ -261,7 +261,7 @@ class _Script:
                 self._later += later
                 return [now]
             case "keep":
-                return [ev.Keep(at, place, r.choice((1, 5, 1_000)))]
+                return [ev.Keep(at, place, r.choice((0, 1, 1_000)))]
             case "change":
                 return [self._entries.change(at, place)]
             case "certify":

@@ -169,7 +169,7 @@ class World:
                 if self.newer.stream(agent, event, now_ms):
                     self.seen["unknown kind"] += 1
             case ev.Keep():
-                keeping.keep(agent, event.cells_max, now_ms, self.seen)
+                keeping.keep(agent, event.commits_max, now_ms, self.seen)
                 if self.settings.theme not in FINAL_THEMES:  # there it has events of its own
                     self.certify(event.place, MOVES_KEPT)
             case ev.Moderate():

@@ -185,9 +185,10 @@ class ShardedRing:
         if agent is None or self.has("lag", node):
             self._seen["shard lagged"] += agent is not None and start < theirs.lsn
             return
-        if start < theirs.lsn:
+        times = peer.agent.state.times_at(self.now_ms) if peer.agent else {}
+        if start < theirs.lsn or agent.state.times.get(peer.name, 0) < times.get(peer.name, 0):
             snapshot = peer.disk.snapshot()
-            chunk = exchange.build_chunk(snapshot, theirs.log, start, agent.state.vv, {}, limits)
+            chunk = exchange.build_chunk(snapshot, theirs.log, start, agent.state.vv, times, limits)
             agent.run([Merge(peer.name, chunk, snapshot.vv)], self.now_ms)
             self.exchanges += 1
             if not chunk.head:

@@ -211,10 +211,12 @@ class ShardedWorld:
         """Run the collector if its input has changed; doing so in every round is slow."""
         now_ms, shared = self._ring.now_ms, agent.certifying.certifier.expiry()
         limits = shared, agent.certifying.cutoff.erasures() is None
-        inputs = agent, agent.state.lsn, agent.state.caught_up, limits, now_ms // KEEP_EVERY_MS
+        heard_ms = agent.heard.at(agent.state, now_ms, now_ms)
+        times = now_ms // KEEP_EVERY_MS, heard_ms // KEEP_EVERY_MS
+        inputs = agent, agent.state.lsn, agent.state.caught_up, limits, times
         if self._kept.get(node) != inputs:
             self._kept[node] = inputs
-            keeping.keep(agent, ALL_CELLS, now_ms, self.seen)
+            keeping.keep(agent, keeping.COMMITS_MAX, now_ms, self.seen)
 
     def _around(self, node: Node) -> Surroundings:
         ring = self._ring

@@ -21,7 +21,6 @@ from agent.finals.handover import Handover
 from agent.finals.making import ListMaker
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.leaving import Leaving
-from agent.replica.collection import SetRetentionMarks
 from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits
 from agent.replica.final_marks import OverrideFinal
@@ -323,8 +322,9 @@ async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -
         ring.clock.ms = CLOSED + 3 * DAY
         b = await ring.start("b")
         state = b.queue.state
-        due = await b.readers.read(lambda its: look(its, state, ring.clock.ms, (), promises=True))
-        await b.do(SetRetentionMarks(tuple(due.due_marks)))
+        due = await b.readers.read(lambda its: look(its, state, ring.clock.ms, ring.clock.ms))
+        for operation in due.operations:
+            await b.do(operation)
         await ring.start("a")
         await ring.all(lambda agent: agent.queue.state.marks.collects(space))
         c = await ring.start("c")

@@ -22,7 +22,7 @@ from agent.errors import Unavailable
 from agent.replica.board_changes import Define, Retire
 from agent.replica.entries import Write
 from agent.replica.moderation import Erase, SetBan
-from agent.retention.collector import BATCH_MAX
+from agent.retention.due import BATCH_MAX
 from agent.retention.eraser import DROP_CELLS
 from agent.store.lock import DATABASE
 from agent.store.old_lists import old_chunk
