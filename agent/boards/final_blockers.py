@@ -45,8 +45,7 @@ def waits_of(
         closed: whether an agent has closed the window.
         unsettled: the agents whose entries another shard is waiting for.
     """
-    certificate = final.in_force
-    if certificate is not None and certificate.version >= final.version:
+    if final.certified_by(()):
         return Waits(Lack.NOTHING)
     names = sorted(agents)
     if votes := final.votes(names):

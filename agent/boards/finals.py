@@ -272,6 +272,11 @@ class Final:
         return max((version for version, _ in self.overrides), default=0)
 
     @property
+    def next_version(self) -> int:
+        """The version that an override begins. A certificate may arrive before its override."""
+        return 1 + max((version for version, _ in (*self.overrides, *self.certificates)), default=0)
+
+    @property
     def in_force(self) -> Certificate | None:
         """The certificate of the newest version; the greatest, if they conflict."""
         return self.certificate()

@@ -15,7 +15,7 @@ from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_wr
 from agent.finals.supply import Supply
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged, changed_since
-from agent.replica.state import State
+from agent.replica.state import State, Watch
 from agent.shards import shard_of
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -43,7 +43,7 @@ class LateChanges:
         self._queue, self._scans, self._shards, self._supply = queue, scans, shards, supply
         self._lists: set[Held] = set()
         self._compared: dict[bytes, _Compared] = {}
-        self._seen = _watched(queue.state)
+        self._moderation = Watch(queue.state, lambda its: (its.bans, its.erased, its.catalog))
         self._flushed_bans: object = None
         self._due_s = 0.0
         self.loop = BackgroundLoop("comparing_finals", self._turn, retry_s=EVERY_S)
@@ -51,9 +51,7 @@ class LateChanges:
 
     def committed(self, commit: Commit) -> None:
         """Schedule a comparison if the commit may need one. Call after each commit."""
-        watched = _watched(commit.state)
-        is_moderated = any(now is not seen for now, seen in zip(watched, self._seen, strict=True))
-        self._seen = watched
+        is_moderated = self._moderation.has_changed(commit.state)
         if commit.mended:
             self._compared.clear()
         if self._lists and (is_moderated or commit.mended or any(o.late for o in commit.outcomes)):
@@ -134,7 +132,3 @@ class LateChanges:
         writers_of = partial(entry_writers, snapshot, held.space)
         groupings = () if header.rewards is None else header.rewards.groups
         return differences(snapshot, placed, state, mine, job.rest, writers_of, groupings)
-
-
-def _watched(state: State) -> tuple[object, ...]:
-    return state.bans, state.erased, state.catalog

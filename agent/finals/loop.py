@@ -7,7 +7,6 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from operator import is_not
 
 import structlog
 
@@ -27,7 +26,7 @@ from agent.finals.supply import Supply
 from agent.gossip.peers import Peers
 from agent.region.shard_client import Shards
 from agent.replica.operation import Operation
-from agent.replica.state import State
+from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
 from agent.store.committer import Commit
 from agent.store.final_list import Held
@@ -74,7 +73,7 @@ class CertifierLoop:
 
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=self.interval_s)
         self._surveys = BackgroundLoop("surveying_shards", self._survey, retry_s=self.interval_s)
-        self._seen = _watched(peers.state)
+        self._inputs = Watch(peers.state, lambda s: (s.marks, s.bans, s.erased, s.ring, s.catalog))
         self._finds, self._closed_read = (
             ScanTimer(self.interval_s),
             RepeatedRead[set[bytes]](readers),
@@ -85,9 +84,8 @@ class CertifierLoop:
         """Wake the loop if a commit has made work for it."""
         if self.certifier.committed(commit):
             self._loop.wake()
-        watched = _watched(commit.state)
-        if commit.mended or any(map(is_not, watched, self._seen)):
-            self._seen, self._finds.is_requested = watched, True
+        if self._inputs.has_changed(commit.state) or commit.mended:
+            self._finds.is_requested = True
             self._loop.wake()
 
     def fetched(self, held: Held) -> None:
@@ -169,8 +167,3 @@ class CertifierLoop:
             self._finds.is_requested = True
             self._loop.wake()
         return reports
-
-
-def _watched(state: State) -> tuple[object, ...]:
-    """The parts of a state after whose change all windows are looked at."""
-    return state.marks, state.bans, state.erased, state.ring, state.catalog

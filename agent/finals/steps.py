@@ -484,11 +484,8 @@ def may_say(space: bytes, final: Final, state: State) -> bool:
     It must be a required agent, have recovered everything that it ever acknowledged, and have all
     entries that the required agents accepted before they closed the window.
     """
-    place, certificate = series_window_of(space), final.in_force
-    if certificate is not None and certificate.version >= final.version:
-        return False
-    required = final.required(state.ring.names())
-    if place is None or not gets_final(space, state):
+    place, required = series_window_of(space), final.required(state.ring.names())
+    if place is None or not is_undecided(space, final, state):
         return False
     if not state.caught_up or state.agent not in required:
         return False

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from operator import is_not
 from typing import NamedTuple
 
 from agent.background_loop import BackgroundLoop
@@ -20,7 +19,7 @@ from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
-from agent.replica.state import State
+from agent.replica.state import State, Watch
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.own_log import changes_in
@@ -65,16 +64,16 @@ class PolicyCopies:
         self._loop = BackgroundLoop("policy_copies", self._turn, retry_s=RETRY_S)
         # The log of shard 0, and up to where it is copied here.
         self._copied_to = _checkpoint(queue.state)
-        self._seen = _policy_of(queue.state)
+        self._policy = Watch(queue.state, lambda its: (its.catalog, its.bans, its.erased))
         self._changed_lsn = self._seen_lsn = queue.state.lsn
         self._asked: dict[int, tuple[PolicyAsked, float]] = {}
         self._moved = asyncio.Event()
 
     def committed(self, commit: Commit) -> None:
         """Note a change of the policy. Called after each commit."""
-        policy, self._seen_lsn = _policy_of(commit.state), commit.state.lsn
-        if any(map(is_not, policy, self._seen)):
-            self._seen, self._changed_lsn = policy, commit.state.lsn
+        self._seen_lsn = commit.state.lsn
+        if self._policy.has_changed(commit.state):
+            self._changed_lsn = commit.state.lsn
             self._wake()
 
     def _wake(self) -> None:
@@ -150,10 +149,6 @@ class PolicyCopies:
 
 def _checkpoint(state: State) -> tuple[int, int]:
     return Checkpoint.POLICY_LOG.of(state), Checkpoint.POLICY_LSN.of(state)
-
-
-def _policy_of(state: State) -> tuple[object, ...]:
-    return state.catalog, state.bans, state.erased
 
 
 def _changes(snapshot: SqliteSnapshot, lsn: int) -> tuple[int, list[Row]]:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
+from operator import is_not
 
 import msgspec
 
@@ -302,3 +303,15 @@ def seen_further(seen: VersionVector, rows: Sequence[Row]) -> VersionVector:
         if row[7] > seen.get(row[6], 0) and row[7] > news.get(row[6], 0):
             news[row[6]] = row[7]
     return {**seen, **news} if news else seen
+
+
+class Watch:
+    """Detects that commits have replaced some parts of the state."""
+
+    def __init__(self, state: State, parts_of: Callable[[State], tuple[object, ...]]) -> None:
+        self._parts_of, self._parts = parts_of, parts_of(state)
+
+    def has_changed(self, state: State) -> bool:
+        """Whether any part has changed since the last call."""
+        before, self._parts = self._parts, self._parts_of(state)
+        return any(map(is_not, before, self._parts))

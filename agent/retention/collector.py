@@ -22,7 +22,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from operator import is_not
 
 import structlog
 
@@ -31,7 +30,7 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.errors import TallyringError
 from agent.replica.collection import DeleteCells, SetRetentionMarks
-from agent.replica.state import State
+from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import Look, SharedExpiry, look, removal
 from agent.retention.eraser import Eraser
@@ -117,7 +116,7 @@ class Collector:
         self._heard, self._wall_ms = HeardTime(), wall_ms
         self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
-        self._seen = _watched(queue.state)
+        self._inputs = Watch(queue.state, lambda its: (its.marks, its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
         self._look, self._look_read = Look(), RepeatedRead[Look](readers)
         self._collecting: Sequence[bytes] = ()
@@ -131,9 +130,8 @@ class Collector:
     def committed(self, commit: Commit) -> None:
         """Wake the loop if a commit changed something for it. Called after each commit."""
         self._damaged.update(commit.damaged)
-        watched = _watched(commit.state)
-        if any(map(is_not, watched, self._seen)):
-            self._seen, self._looks.is_requested = watched, True
+        if self._inputs.has_changed(commit.state):
+            self._looks.is_requested = True
             self._loop.wake()
 
     def status(self) -> CollectorStatus:
@@ -213,8 +211,7 @@ class Collector:
         """Drop the next collected spaces; returns whether there are more."""
         if not self._collecting:
             return False
-        plan = partial(removal, collected=self._collecting, damaged=frozenset(self._damaged))
-        deletions, drop = await self._readers.read(plan)
+        deletions, drop = await self._readers.read(partial(removal, collected=self._collecting))
         for deletion in deletions:
             await self._drop(deletion.keys)
         spaces = drop.spaces
@@ -238,8 +235,3 @@ class Collector:
         self.counts.dropped += len(keys) if changed else 0
         logger.debug("cells_deleted", cells=len(keys))
         return changed
-
-
-def _watched(state: State) -> tuple[object, ...]:
-    """The parts of a state whose changes wake the loop."""
-    return state.marks, state.bans, state.erased, state.ring

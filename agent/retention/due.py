@@ -113,19 +113,14 @@ def look(
     return Look([*map(SetRetentionMarks, _batches(due)), *lifts], sorted(collected), held, mended)
 
 
-def removal(
-    snapshot: Snapshot, collected: Sequence[bytes], damaged: Collection[Key] = ()
-) -> tuple[list[DeleteCells], DropSpaces]:
-    """The operations that delete the first collected spaces: their passing marks, then their cells.
-
-    Corrupt marks are kept until they are repaired, because the whole operation would fail.
-    """
+def removal(snapshot: Snapshot, collected: Sequence[bytes]) -> tuple[list[DeleteCells], DropSpaces]:
+    """The operations that delete the first collected spaces: passing marks first, then cells."""
     spaces = tuple(collected[:BATCH_MAX])
     marks = [
-        key
+        (MARKS_SPACE, space, slot)
         for space in spaces
         for slot, _ in snapshot.slots_of(MARKS_SPACE, space)
-        if slot[0] in PASSING_KINDS and (key := (MARKS_SPACE, space, slot)) not in damaged
+        if slot[0] in PASSING_KINDS
     ]
     return [*map(DeleteCells, _batches(marks))], DropSpaces(spaces)
 

@@ -6,7 +6,7 @@ in the rim.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -37,7 +37,7 @@ def changes() -> dict[str, Changes]:
     """By rule, what is put in the place of what, to leave it out."""
     return {
         "M": [
-            (RetentionMarks, "settled", _always),
+            (RetentionMarks, "settled", lambda *_: True),
             (steps, "next_step", _alone(next_step)),
         ],
         "G": [(steps, "next_step", _alone(next_step))],
@@ -52,25 +52,10 @@ def changes() -> dict[str, Changes]:
     }
 
 
-def _always(
-    marks: RetentionMarks,  # noqa: ARG001
-    series: bytes,  # noqa: ARG001
-    window: str,  # noqa: ARG001
-    members: Iterable[str],  # noqa: ARG001
-    vv: Mapping[int, int],  # noqa: ARG001
-) -> bool:
-    """Rule M left out: nobody waits for marks."""
-    return True
-
-
 def _closed_by_all(
-    marks: RetentionMarks,
-    series: bytes,
-    window: str,
-    members: Iterable[str],
-    vv: Mapping[int, int],  # noqa: ARG001
+    marks: RetentionMarks, series: bytes, window: str, members: Iterable[str], _vv: object
 ) -> bool:
-    """Rule 5 left out: a mark that has come is enough."""
+    """Rule 5 left out: a close mark suffices, even if the vector does not cover it."""
     return all(marks.closed_by(name, series, window) for name in members)
 
 

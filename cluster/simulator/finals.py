@@ -113,10 +113,8 @@ class Finals:
             return
         space = spaces[0]
         final = final_in(snapshot, space)
-        newest = max((version for version, _ in final.certificates), default=0)
-        version = max(final.version, newest) + 1
         terms = "it is down", "ops", final.known, now_ms % 4 == 0  # a quarter use the current rules
-        agent.run([OverrideFinal(space, version, without, *terms)], now_ms)
+        agent.run([OverrideFinal(space, final.next_version, without, *terms)], now_ms)
         self._seen["override"] += 1
         self._seen["override of a final"] += final.in_force is not None
 
@@ -336,9 +334,7 @@ class Finals:
             certificate = final.in_force
             required = set(final.required(members))
             if not required or not required <= there:
-                self._seen["nobody can certify"] += (
-                    certificate is None or certificate.version < final.version
-                )
+                self._seen["nobody can certify"] += not final.certified_by(())
                 continue
             if certificate is None or certificate.version < final.version:
                 # Of erased names alone nothing is left, so there is nothing to certify.

@@ -98,8 +98,7 @@ def history_of(final: Final, shown: Certificate) -> list[CertificateAnswer]:
 def pending_of(services: Services, space: bytes, final: Final) -> PendingFinal | None:
     """The version that an override began and that is not certified yet."""
     override = final.override
-    certificate = final.in_force
-    if override is None or (certificate is not None and certificate.version >= final.version):
+    if override is None or final.certified_by(()):
         return None
     return answer_from(
         PendingFinal,

@@ -122,7 +122,7 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     without = _named(regions, options.without)
     override = OverrideFinal(
         requested.space,
-        1 + max([final.version, *(version for version, _ in final.certificates)]),
+        final.next_version,
         tuple(sorted(without | stranded(state.ring, others, without))),
         checked_reason(options.reason),
         context.caller.name[:BY_CHARACTERS_MAX],

@@ -172,9 +172,8 @@ class ShardedWorld:
         parts = [shard.part(cut, PartQuery(space)) for shard, cut in filter(None, shards)]
         without = without | stranded(agent.state.ring, parts, without)
         final = final_in(agent.disk.snapshot(), space)
-        version = 1 + max([final.version, *(number for number, _ in final.certificates)])
         if agent.name not in without:
-            names = tuple(sorted(without))
+            version, names = final.next_version, tuple(sorted(without))
             override = OverrideFinal(space, version, names, "it is down", "ops", final.known)
             agent.run([override], self._ring.now_ms)
             self._judge.overridden(space, version, without, final)
