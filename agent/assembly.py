@@ -24,7 +24,6 @@ from agent.finals.conversion.converter import Converter
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.handover import Handover
 from agent.finals.late import LateChanges
-from agent.finals.leagues.loop import Leagues
 from agent.finals.loop import CertifierLoop
 from agent.finals.making import ListMaker
 from agent.finals.own_part import OwnPart
@@ -40,6 +39,7 @@ from agent.gossip.peers import Peers
 from agent.gossip.ring_secret import Secrets
 from agent.gossip.roster import roster_handler
 from agent.gossip.snapshots import SnapshotServer
+from agent.leagues.loop import Leagues
 from agent.projection.projector import Projector
 from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore

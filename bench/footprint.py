@@ -14,9 +14,9 @@ import msgpack
 import msgspec
 from redis.asyncio import Redis
 
-from agent.boards.final_rows import NO_HEADER, Ranked, ranked_rows
+from agent.boards.finals.rows import NO_HEADER, Ranked, ranked_rows
 from agent.crdt.group import division_name
-from agent.store.final_list import write_list
+from agent.store.lists.list_file import write_list
 from bench import profiles, requests, workload
 from bench.figures import Figure
 from bench.load import Clients, Load

@@ -10,7 +10,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from agent.store import pace
+from agent import pace
 
 # Tests in any other folder are slow, unless they are marked `smoke`.
 QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}

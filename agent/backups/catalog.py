@@ -25,7 +25,7 @@ from agent.config import NAME
 from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.store.archive import AsOf
-from agent.store.list_folder import FILE_NAME
+from agent.store.lists.folder import FILE_NAME
 
 FORMAT = 1
 LIST_KEY = re.compile(rf"[^/]+/[^/]+/finals/{FILE_NAME.pattern}\.[0-9a-f]{{64}}")

@@ -42,7 +42,7 @@ from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.disk_reserve import missing_bytes
 from agent.store.gradual_files import remove_gradually
-from agent.store.list_folder import list_files, lists_folder
+from agent.store.lists.folder import list_files, lists_folder
 from agent.store.lock import make_folder
 
 ROOM_FACTOR = 2  # a copy of the database, and the compressed file

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key, Value
 from agent.finals.expiry import has_returned
@@ -15,8 +15,8 @@ from agent.finals.steps import gets_final
 from agent.replica.final_marks import omission_cell, return_cell
 from agent.replica.state import State
 from agent.retention.due import awaits_return
-from agent.store.final_list import Held
-from agent.store.finals import final_in
+from agent.store.lists.list_file import Held
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
 

@@ -22,7 +22,7 @@ from typing import Protocol, TypeVar
 from structlog.typing import FilteringBoundLogger
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals import Certificate, Final, Step, kind_in
+from agent.boards.finals.protocol import Certificate, Final, Step, kind_in
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable, words_of
@@ -60,8 +60,8 @@ from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import SharedExpiry
 from agent.store.committer import Commit
-from agent.store.final_list import Held
-from agent.store.finals import final_in
+from agent.store.lists.list_file import Held
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")

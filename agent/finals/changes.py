@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import TypeAlias
 
-from agent.boards.finals import FINAL_KINDS
+from agent.boards.finals.protocol import FINAL_KINDS
 from agent.crdt.cell import Row
 from agent.crdt.space import MARKS_SPACE
 from agent.store.committer import Commit

@@ -14,9 +14,9 @@ from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from agent.boards.final_rewards import GroupPlace, GroupRanks
+from agent.boards.finals.rewards import GroupPlace, GroupRanks
 from agent.finals.drafting import Listed
-from agent.store.final_list import Paced
+from agent.store.lists.list_file import Paced
 
 SHOWN_MAX = 1_000
 

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from agent.boards.finals import HASH_BYTES, Certificate, Final, vote_in
+from agent.boards.finals.protocol import HASH_BYTES, Certificate, Final, vote_in
 from agent.finals.parts import Part, stranded
 from agent.replica.state import State
 

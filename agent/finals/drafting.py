@@ -19,8 +19,9 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rewards import Group, Rewards
-from agent.boards.final_rows import (
+from agent.boards.finals.protocol import order_of, rewards_in
+from agent.boards.finals.rewards import Group, Rewards
+from agent.boards.finals.rows import (
     NO_SCORE_MS,
     FinalRow,
     ListHeader,
@@ -30,12 +31,11 @@ from agent.boards.final_rows import (
     ranked_rows,
     salt_of,
 )
-from agent.boards.finals import order_of, rewards_in
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.steps import CopyStandings
 from agent.replica.features import SEATS
 from agent.replica.state import State
-from agent.store.final_list import ListReader, Paced
+from agent.store.lists.list_file import ListReader, Paced
 
 Listed: TypeAlias = tuple[Rewards | None, Iterable[FinalRow]]
 """The rules of a list, and its rows."""

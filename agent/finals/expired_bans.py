@@ -1,4 +1,4 @@
-"""Keeps members out of a revision whose ban has merely expired (agent/boards/expired_bans.py).
+"""Keeps members out of a revision whose ban has merely expired (boards/finals/expired_bans.py).
 
 Each of them gets a disqualification. The digest of the revision covers it like any ban, so the
 agents agree on the result even if they knew different histories.
@@ -11,16 +11,16 @@ from collections.abc import Iterator
 
 from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
-from agent.boards.expired_bans import expired_ban
-from agent.boards.finals import Final
+from agent.boards.finals.expired_bans import expired_ban
+from agent.boards.finals.protocol import Final
 from agent.crdt.space import BANS_SPACE
 from agent.finals.supply import Supply
+from agent.job import Job
 from agent.projection.expected import intact_after
 from agent.replica.moderation import ContinueBans
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held, Paced
-from agent.store.job import Job
-from agent.store.list_folder import ListFolder
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import Held, Paced
 from agent.store.readers import Readers
 from agent.store.reads import Snapshot
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from agent.boards.finals import shared_series
+from agent.boards.finals.protocol import shared_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.finals.shard_calls import LateCount, Report

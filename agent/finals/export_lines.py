@@ -4,9 +4,9 @@
     rows       one a line, in order, each with what its digest is made of
     end        the signature over the header's bytes
 
-The header holds the hash, the hash holds every row (final_rows.py), and the signature holds the
-header: so a line that is changed, left out, added or moved is noticed. Nothing in the lines depends
-on when or where they were written, but the names of members that were erased since.
+The signature covers the header, whose hash covers every row (agent/boards/finals/rows.py), so any
+changed, omitted, added or moved line is detected. The lines do not depend on when or where they
+were written, except for the names of members that were erased since.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from typing import Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_rewards import GroupPlace, Rewards, group_of
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rewards import GroupPlace, Rewards, group_of
+from agent.boards.finals.rows import FinalRow
 from agent.boards.score_format import ScoreFormat
 from agent.entry import Score
 

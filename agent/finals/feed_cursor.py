@@ -1,6 +1,6 @@
 """The cursor of the feed of final standings: marks of sets that its holder has received.
 
-Every mark is safe to resume from (agent/store/final_feed.py), so an agent takes the furthest one
+Every mark is safe to resume from (agent/store/lists/feed.py), so an agent takes the furthest one
 that it knows, or else starts at the beginning. Having several only reduces repeats.
 """
 
@@ -12,7 +12,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
 from agent.errors import Malformed
-from agent.store.final_feed import MARK_BYTES, bodies_after, mark_at, number_of
+from agent.store.lists.feed import MARK_BYTES, bodies_after, mark_at, number_of
 
 FORMAT = 1
 HEADS_MAX = 4

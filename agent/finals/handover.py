@@ -11,8 +11,8 @@ from collections import deque
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.peers import Peers
 from agent.replica.features import ONE_LIST
-from agent.store.final_list import Held, chunk_count
-from agent.store.finals import certified_spaces, final_in
+from agent.store.lists.list_file import Held, chunk_count
+from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.snapshot import SqliteSnapshot
 
 

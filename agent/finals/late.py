@@ -13,15 +13,15 @@ from agent.errors import Unavailable
 from agent.finals.shard_calls import SHARD_CHUNK, LateCount
 from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
 from agent.finals.supply import Supply
+from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State, Watch
 from agent.shards import shard_of
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.final_list import Held, chunk_count, rows_in
-from agent.store.finals import possibly_late
-from agent.store.job import Job
+from agent.store.lists.list_file import Held, chunk_count, rows_in
+from agent.store.lists.marks import possibly_late
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

@@ -24,13 +24,13 @@ from agent.finals.peer_calls import FinalCalls
 from agent.finals.shard_calls import SHARD_SURVEY, Report, Survey, other_parts
 from agent.finals.supply import Supply
 from agent.gossip.peers import Peers
+from agent.pace import ScanTimer, rest_after
 from agent.region.shard_client import Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
 from agent.store.committer import Commit
-from agent.store.final_list import Held
-from agent.store.pace import ScanTimer, rest_after
+from agent.store.lists.list_file import Held
 from agent.store.readers import Readers
 from agent.store.repeated_read import RepeatedRead
 

@@ -11,7 +11,7 @@ from itertools import count
 from typing import TypeVar
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import Ranked
+from agent.boards.finals.rows import Ranked
 from agent.errors import TallyringError, Unavailable
 from agent.finals.drafting import merged_list
 from agent.finals.own_part import OwnPart
@@ -26,11 +26,11 @@ from agent.finals.shard_calls import (
 )
 from agent.finals.steps import Copied, CopyStandings
 from agent.finals.supply import Supply
+from agent.job import Job, run_job
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held
-from agent.store.job import Job, run_job
-from agent.store.list_folder import ListFolder
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import Held
 
 Result = TypeVar("Result")
 

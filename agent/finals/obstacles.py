@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from agent.boards.final_blockers import Lack
-from agent.boards.finals import Final
+from agent.boards.finals.blockers import Lack
+from agent.boards.finals.protocol import Final
 from agent.finals.parts import outdated_agents
 from agent.finals.steps import PendingWindow, is_undecided, waits
 from agent.replica.features import SEATS

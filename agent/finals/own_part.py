@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from agent.background_loop import BackgroundLoop, is_set_within
-from agent.boards.final_rows import Ranked
+from agent.boards.finals.rows import Ranked
 from agent.errors import StoreError, Unavailable
 from agent.finals.expiry import report_in
 from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
@@ -30,12 +30,12 @@ from agent.finals.shard_calls import (
 )
 from agent.finals.standings import Ordered, summed
 from agent.finals.steps import PendingWindow, follow
+from agent.job import Job
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.job import Job
 from agent.store.readers import Readers
 
 SUM_WAIT_S = 0.5  # before a part is returned without its sum

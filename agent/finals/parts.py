@@ -1,8 +1,8 @@
 """What shard 0 knows of a window in the other shards of its region. Pure.
 
 A window's digest is a sum over its members, so the sums of the shards add up. Shard 0 runs the
-protocol of agent/boards/finals.py with that total, and makes one list from the rows of all shards.
-An empty shard reports the sum 0. A shard that has not responded has no `Part`, and blocks the
+protocol of agent/boards/finals/protocol.py with that total, and makes one list from the rows of all
+shards. An empty shard reports 0. A shard that has not responded has no `Part`, and blocks the
 digest.
 """
 
@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgpack
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals import Final, order_of
+from agent.boards.finals.protocol import Final, order_of
 from agent.boards.windows.retention_marks import series_window_of
 from agent.replica.features import ONE_LIST
 from agent.replica.final_marks import is_seated

@@ -10,16 +10,16 @@ from __future__ import annotations
 
 import asyncio
 
-from agent.boards.final_rows import CHUNK_BYTES_MAX
-from agent.boards.finals import HASH_BYTES
+from agent.boards.finals.protocol import HASH_BYTES
+from agent.boards.finals.rows import CHUNK_BYTES_MAX
 from agent.errors import ExchangeRefused
 from agent.gossip.client import Client, call_peer
 from agent.gossip.frame import Call, Kind, array, integer, octets, pack, pack_sender
 from agent.gossip.peer_connection import SUSPECT_S
 from agent.gossip.peers import Peers
 from agent.limits import SPACE_BYTES_MAX
-from agent.store.final_list import Held
-from agent.store.old_lists import old_chunk
+from agent.store.lists.list_file import Held
+from agent.store.lists.old_rows import old_chunk
 
 
 class ChunkMissing(ValueError):

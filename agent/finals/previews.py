@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import Ranked
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
+from agent.boards.finals.rows import Ranked
 from agent.boards.leagues import leagues_of
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals.comparison import SHOWN_MAX, Compared, compare
@@ -22,11 +22,11 @@ from agent.finals.drafting import Draft, draft_of, drafted
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.making import ListMaker
 from agent.finals.shard_calls import SHARD_SEATED
+from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held, Paced
-from agent.store.job import Job
-from agent.store.list_folder import ListFolder
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import Held, Paced
 
 WAIT_S = 3.0  # below the timeout of calls between shards
 KEPT_S = 60.0  # without a request

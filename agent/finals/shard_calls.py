@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from agent.boards.final_rows import Ranked
+from agent.boards.finals.rows import Ranked
 from agent.finals.parts import Part
 from agent.finals.standings import Late
 from agent.region.shard_client import ShardCall, Shards
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 
 PAGE_ROWS = 1_000
 

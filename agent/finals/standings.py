@@ -17,14 +17,14 @@ from typing import NamedTuple
 import msgpack
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import NO_SCORE_MS, SUM_MODULUS, FinalRow, Ranked, standing_digest
+from agent.boards.finals.rows import NO_SCORE_MS, SUM_MODULUS, FinalRow, Ranked, standing_digest
 from agent.boards.groupings import Grouping, groups_in
 from agent.boards.rules.base import Standing
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.projection.groups import erased_seat_holders
 from agent.replica.state import State
-from agent.store.final_list import Paced
+from agent.store.lists.list_file import Paced
 from agent.store.reads import Snapshot
 
 PAGE_CELLS = 64

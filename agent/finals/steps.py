@@ -6,7 +6,7 @@ Invariant: an agent freezes its own copy only if every required agent has publis
 2. It sums its standings once, and then updates the sum with each commit (`DigestSum`).
 3. It publishes the digest, again after each change, until all digests are equal.
 4. It copies the standings. The copy is discarded unless it still has that digest.
-5. It freezes the copy and certifies it, by the protocol in agent/boards/finals.py.
+5. It freezes the copy and certifies it, by the protocol in agent/boards/finals/protocol.py.
 """
 
 from __future__ import annotations
@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import Definition
-from agent.boards.final_blockers import Waits, waits_of
-from agent.boards.final_rows import SUM_MODULUS
-from agent.boards.finals import (
+from agent.boards.finals.blockers import Waits, waits_of
+from agent.boards.finals.protocol import (
     DIGEST_BYTES,
     Certificate,
     Final,
@@ -35,6 +34,7 @@ from agent.boards.finals import (
     vote_body,
     vote_in,
 )
+from agent.boards.finals.rows import SUM_MODULUS
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join

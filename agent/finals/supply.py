@@ -17,14 +17,14 @@ from functools import partial
 import structlog
 
 from agent.background_loop import BackgroundLoop, is_set_within
-from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.finals.rows import FinalRow, ListHeader
 from agent.boards.windows.retention_marks import window_fields
 from agent.errors import Unavailable
 from agent.finals.peer_calls import ChunkMissing, FinalCalls
+from agent.job import Job, run_job
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held, chunk_count, rows_in
-from agent.store.job import Job, run_job
-from agent.store.list_folder import ListFolder
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import Held, chunk_count, rows_in
 
 logger = structlog.get_logger()
 

@@ -22,6 +22,7 @@ from agent.crdt.space import is_own
 from agent.errors import ExchangeRefused, StoreError
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.pace import Pace, is_serving, slowdown
 from agent.repair.cell_repair import CellRepair, cell_name, log_fields
 from agent.repair.page_compare import (
     PAGE_CELLS,
@@ -41,7 +42,6 @@ from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
-from agent.store.pace import Pace, is_serving, slowdown
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

@@ -18,9 +18,9 @@ from functools import partial
 from random import Random
 from typing import Generic, TypeAlias, TypeVar
 
+from agent.pace import Pace
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Watermark, watermark_in
-from agent.store.pace import Pace
 from agent.store.readers import Readers
 
 Entry = TypeVar("Entry")

@@ -2,7 +2,7 @@
 
 In each round every window is compared once: its meta, the expiry of its keys, its size, its best
 members, and some random ones. A round takes `projection.patrol_s`, over which the windows are
-spread. The scrubber rests after each window (agent/store/pace.py), so with very many windows a
+spread. The scrubber rests after each window (agent/pace.py), so with very many windows a
 round takes longer. Once a day, at 03:00 UTC, every member is compared. The size of a window with
 many unflushed members is not compared, because counting them is too expensive.
 
@@ -28,6 +28,7 @@ from redis.exceptions import RedisError
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.erasures import REDACTED, Erasures
 from agent.errors import StoreError
+from agent.pace import rest_after
 from agent.projection.profiles import PROFILES_ID
 from agent.projection.projector import Projector
 from agent.projection.window import MaterialisedWindow, WindowId
@@ -35,7 +36,6 @@ from agent.ranks.client import RankClient
 from agent.repair.comparer import Comparison, Difference
 from agent.repair.profile_compare import ProfileComparer
 from agent.repair.redis_compare import WindowComparer, compare_keys
-from agent.store.pace import rest_after
 from agent.store.readers import Readers
 
 logger = structlog.get_logger()

@@ -7,8 +7,7 @@ from dataclasses import dataclass, replace
 from agent.boards import erasures
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rows import standing_digest
-from agent.boards.finals import (
+from agent.boards.finals.protocol import (
     OMITTED,
     PASSING_KINDS,
     RETURNED,
@@ -19,6 +18,7 @@ from agent.boards.finals import (
     versioned_key,
     vote_in,
 )
+from agent.boards.finals.rows import standing_digest
 from agent.boards.leagues import leagues_of
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.windows.retention_marks import series_window_of
@@ -36,7 +36,7 @@ TOUCHED_MAX = 4_096
 
 @dataclass(frozen=True, slots=True)
 class SayFinal(Operation):
-    """Write how far this agent is with a window's final: see agent/boards/finals.py.
+    """Write how far this agent is with a window's final: see agent/boards/finals/protocol.py.
 
     kind: DIGEST, FROZEN or CERTIFICATE; said: the body of its mark.
     version: of the final; nothing is written where a newer one is being made.
@@ -159,7 +159,7 @@ class MakeHashKey(Operation):
 class MarkUnchanged(StoreOperation):
     """Record that this shard's live standings were those of a list, in the state of `lsn`.
 
-    Until the window changes, no comparison is needed, even after a restart (agent/store/finals.py).
+    Until the window changes, no comparison is needed, even after a restart (store/lists/marks.py).
     """
 
     space: bytes

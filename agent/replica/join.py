@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from agent.boards.bans import ban_in, ban_of
-from agent.boards.finals import FINAL_KINDS
+from agent.boards.finals.protocol import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
 from agent.boards.rules.base import read_results
 from agent.boards.windows.record_buckets import duplicate_groups, is_redated

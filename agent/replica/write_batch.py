@@ -10,7 +10,7 @@ from functools import partial
 
 import msgspec
 
-from agent.boards.finals import PASSING_KINDS
+from agent.boards.finals.protocol import PASSING_KINDS
 from agent.boards.possible import ASIDE
 from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Writer
 from agent.crdt import idempotency_record

@@ -29,6 +29,7 @@ from agent.background_loop import BackgroundLoop
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.errors import TallyringError
+from agent.pace import Pace, ScanTimer
 from agent.replica.collection import DeleteCells, SetRetentionMarks
 from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
@@ -37,7 +38,6 @@ from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.pace import Pace, ScanTimer
 from agent.store.readers import Readers
 from agent.store.repeated_read import RepeatedRead
 

@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeVar
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.due_marks import DueMark, Holds, due_marks
-from agent.boards.finals import PASSING_KINDS, Final, certifiable, shared_series
+from agent.boards.finals.protocol import PASSING_KINDS, Final, certifiable, shared_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key
 from agent.crdt.fingerprint import Stored, is_intact
@@ -22,7 +22,7 @@ from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
 from agent.replica.features import ONE_LIST
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
 Item = TypeVar("Item")

@@ -34,7 +34,7 @@ from agent.retention.purge import Purge, PurgeStep
 from agent.retention.vacuum import Vacuum
 from agent.retention.waits import Waits
 from agent.store.commit_queue import CommitQueue
-from agent.store.old_lists import remove_names
+from agent.store.lists.old_rows import remove_names
 from agent.store.own_log import changes_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from agent.store.backup import SCHEDULED_FOLDER
-from agent.store.list_folder import UNFINISHED, lists_folder
+from agent.store.lists.folder import UNFINISHED, lists_folder
 
 _SHARD_FOLDER = re.compile(r"shard-\d+(-of-\d+)")
 

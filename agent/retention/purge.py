@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
-from agent.boards.final_rows import CHUNK_ROWS, unpack_chunk
+from agent.boards.finals.rows import CHUNK_ROWS, unpack_chunk
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import is_row
 from agent.crdt.group import DIVISIONS_MEMBER
@@ -24,9 +24,9 @@ from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
 from agent.crdt.space import ERASED_SPACE, is_own
 from agent.crdt.tier import is_tiers_space
 from agent.limits import SLOT_BYTES_MAX
-from agent.store.list_folder import ListFolder
-from agent.store.old_lists import OldChunk, old_chunk_after
-from agent.store.pace import Pace
+from agent.pace import Pace
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.old_rows import OldChunk, old_chunk_after
 from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
 

@@ -14,8 +14,8 @@ from collections.abc import Callable
 import structlog
 
 from agent.errors import StoreError
+from agent.pace import rest_after
 from agent.retention.waits import Waits
-from agent.store.pace import rest_after
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

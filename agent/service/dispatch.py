@@ -17,6 +17,7 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar, cast, get_type_hin
 
 import msgspec
 
+from agent import pace
 from agent.errors import Indefinite, Malformed, Refused, StoreError, TallyringError
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import Freshness
@@ -27,7 +28,6 @@ from agent.service.answers import WindowAnswer
 from agent.service.profile_rows import add_profiles
 from agent.service.services import RankServices, Services
 from agent.service.tokens import Access, Boards, Scope, Token
-from agent.store import pace
 
 
 class Request(msgspec.Struct, forbid_unknown_fields=True):

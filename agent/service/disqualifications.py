@@ -12,8 +12,8 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bans import window_in
 from agent.boards.catalog import BoardWindow
-from agent.boards.expired_bans import expired_ban
-from agent.boards.finals import Final
+from agent.boards.finals.expired_bans import expired_ban
+from agent.boards.finals.protocol import Final
 from agent.crdt.fingerprint import is_value
 from agent.crdt.space import BANS_SPACE
 from agent.entry import name_bytes, rfc3339
@@ -30,7 +30,7 @@ from agent.service.dispatch import Context, Request, action
 from agent.service.erasures import cell_counts
 from agent.service.services import Services
 from agent.store.commit_queue import Receipt
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 
 
 class DisqualificationAnswer(msgspec.Struct):

@@ -9,7 +9,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bands import band_of
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rewards import group_of, place_in
+from agent.boards.finals.rewards import group_of, place_in
 from agent.boards.groupings import (
     DIVISION_BYTES_MAX,
     find_grouping,

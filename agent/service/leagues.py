@@ -11,8 +11,8 @@ import msgspec
 from agent.boards.leagues import find_league
 from agent.entry import Name, check_in_path, name_bytes
 from agent.errors import Indefinite, MemberErased, Refused
-from agent.finals.leagues.loop import SHARD_DECISIONS, SHARD_MOVES
-from agent.finals.leagues.moves import Decision, Moves, MovesQuery
+from agent.leagues.loop import SHARD_DECISIONS, SHARD_MOVES
+from agent.leagues.moves import Decision, Moves, MovesQuery
 from agent.limits import BATCH_ENTRIES_MAX
 from agent.region.consistency import AsOf, least_fresh
 from agent.region.importing import COMMIT_ROWS_MAX, ImportReceipt

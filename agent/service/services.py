@@ -15,12 +15,12 @@ from agent.finals.certifier import Certifier
 from agent.finals.changes import FinalChanges
 from agent.finals.conversion.converter import Converter
 from agent.finals.late import LateChanges
-from agent.finals.leagues.loop import Leagues
 from agent.finals.own_part import OwnPart
 from agent.finals.previews import Previews
 from agent.finals.supply import Supply
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
+from agent.leagues.loop import Leagues
 from agent.region.counts import SAMPLES_MAX, Sample
 from agent.region.profiles import ProfileLookup
 from agent.region.rank_region import RankRegion

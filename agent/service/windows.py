@@ -10,8 +10,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Board, BoardWindow
-from agent.boards.final_blockers import Stage
-from agent.boards.finals import Final, certifiable
+from agent.boards.finals.blockers import Stage
+from agent.boards.finals.protocol import Final, certifiable
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.space import decode_space
 from agent.entry import rfc3339
@@ -25,7 +25,7 @@ from agent.service.finals.certificates import Mode, certificate_answer
 from agent.service.finals.lookup import board_of, generation_of, window_stage
 from agent.service.finals.names import name_of, prefix_of
 from agent.service.services import Services
-from agent.store.finals import certified_spaces, final_in
+from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.snapshot import SqliteSnapshot
 
 Ids = Mapping[str, set[str]]

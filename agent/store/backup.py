@@ -38,7 +38,7 @@ from agent.store.flush import end_journal, recover, replay
 from agent.store.gradual_files import remove_gradually, sync_step
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
-from agent.store.list_folder import RestoredLists, list_files, lists_folder
+from agent.store.lists.folder import RestoredLists, list_files, lists_folder
 from agent.store.lock import give, sync_file, sync_folder
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep

@@ -19,12 +19,12 @@ from dataclasses import dataclass, field
 import msgspec
 import structlog
 
+from agent import pace
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
 from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Mend
 from agent.replica.state import State
-from agent.store import pace
 from agent.store.committer import Commit, Committer
 from agent.store.readers import Readers
 

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agent.crdt.cell import Row
+from agent.pace import Pace, is_busy
 from agent.replica.exchange import is_same_entry
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.store.commit_queue import CommitQueue
-from agent.store.pace import Pace, is_busy
 
 SLICE_ROWS = 64
 # How long one chunk is sliced before the rest of it is committed whole. Live replication must keep

@@ -14,9 +14,9 @@
     seen     incarnation -> the highest seq ever received, even if `vv` does not cover it
     fences   incarnation -> its newest known process
     cursors  the read position in each peer's log
-    finals   the lists of final standings that the live cells have equalled: finals.py
+    finals   the lists of final standings that the live cells have equalled: lists/marks.py
     final_chunks  the rows of lists that older versions stored here, until their conversion
-    final_feed    the order in which this agent has listed final standings: final_feed.py
+    final_feed    the order in which this agent has listed final standings: lists/feed.py
 
 sqlite-utils runs the migrations. `sqlite-utils schema tallyring.db` and `sqlite-utils rows
 tallyring.db cells` can inspect a file that is in use.

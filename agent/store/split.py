@@ -2,7 +2,7 @@
 
 It is that of a shard with more members, made anew for this one (`adopt`). What all shards have in
 common stays. Each agent does the same with its own file, so all come to the same. Final standings
-stay whole: shard 0 keeps their marks, and their lists do not move (list_folder.py).
+stay whole: shard 0 keeps their marks, and their lists do not move (lists/folder.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.boards.erasures import Erasures
-from agent.boards.finals import FINAL_KINDS, SHARDED_KINDS
+from agent.boards.finals.protocol import FINAL_KINDS, SHARDED_KINDS
 from agent.config import SHARDS, Config
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.sketch import SKETCH_MEMBER
@@ -26,12 +26,12 @@ from agent.shards import folder_of, shard_of
 from agent.store import manual_clock
 from agent.store.archive import Progress, in_silence
 from agent.store.backup import RESTORE_NOTE, adopt
-from agent.store.final_list import chunk_count, rows_in, unpaced
 from agent.store.identity import Identity
-from agent.store.list_folder import ListFolder, lists_folder
+from agent.store.lists.folder import ListFolder, lists_folder
+from agent.store.lists.list_file import chunk_count, rows_in, unpaced
+from agent.store.lists.old_rows import old_chunk, old_copies, old_spaces
 from agent.store.lock import DATABASE, give, make_folder, sync_folder
 from agent.store.log_blocks import rebuild_log
-from agent.store.old_lists import old_chunk, old_copies, old_spaces
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
 from agent.store.tables import Tables

@@ -32,6 +32,7 @@ from agent.child_process import import_environment
 from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
+from agent.pace import is_serving
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
@@ -40,7 +41,6 @@ from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.archive import Progress
 from agent.store.disk_reserve import missing_bytes
-from agent.store.finals import mark_unchanged
 from agent.store.flush import (
     DURABLE,
     SWEEP_ROWS,
@@ -55,13 +55,13 @@ from agent.store.flush_priority import idle_limit_s, idle_priority, lower_priori
 from agent.store.identity import Identity, Life
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
-from agent.store.list_folder import ListFolder, lists_folder
+from agent.store.lists.folder import ListFolder, lists_folder
+from agent.store.lists.marks import mark_unchanged
 from agent.store.lock import file_ids, flush_lock
 from agent.store.log_blocks import purge_log
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.mend import correct, mend_cell
-from agent.store.pace import is_serving
 from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
     checkpoint,

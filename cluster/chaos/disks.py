@@ -19,7 +19,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
 from agent.store.flush import replay
 from agent.store.journal import segments
-from agent.store.list_folder import list_files, lists_folder
+from agent.store.lists.folder import list_files, lists_folder
 from agent.store.lock import DATABASE
 from agent.store.token import FILE as TOKEN
 from cluster.chaos.ledger import Cell, Loss

@@ -17,7 +17,7 @@ from types import MappingProxyType
 from msgspec import UNSET
 
 from agent.boards.bands import checked_bands
-from agent.boards.final_rows import FinalHash, FinalRow, hash_of_shards
+from agent.boards.finals.rows import FinalHash, FinalRow, hash_of_shards
 from agent.boards.score_format import INTEGERS
 from agent.crdt.space import decode_space
 from agent.errors import Refused

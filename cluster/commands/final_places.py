@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
-from agent.boards.final_rewards import Group, GroupPlace, GroupRanks, Rewards, group_of
+from agent.boards.finals.rewards import Group, GroupPlace, GroupRanks, Rewards, group_of
 from agent.finals.export_lines import HeaderLine, RowLine, vacant_seats_in
 
 

@@ -28,8 +28,8 @@ import structlog
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.final_rows import FinalRow, Ranked
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
+from agent.boards.finals.rows import FinalRow, Ranked
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable
 from agent.finals.certifier import Certifier, closed_in
@@ -48,8 +48,8 @@ from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.cutoff import GRID_MAX_S, Cutoff
 from agent.store.committer import Commit
-from agent.store.final_list import Held, chunk_count, rows_in, unpaced
-from agent.store.finals import final_in
+from agent.store.lists.list_file import Held, chunk_count, rows_in, unpaced
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 from cluster.simulator import lists
 from cluster.simulator.disk import Disk

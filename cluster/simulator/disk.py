@@ -26,9 +26,9 @@ from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State
 from agent.shards import shard_in, shard_of
-from agent.store.final_feed import FeedEntry
-from agent.store.final_list import Held
 from agent.store.identity import Identity
+from agent.store.lists.feed import FeedEntry
+from agent.store.lists.list_file import Held
 from agent.store.token import Token
 from cluster.simulator import lists, plain
 from cluster.simulator.file_steps import Files

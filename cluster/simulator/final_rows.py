@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Key, Value
 from agent.finals.standings import differences
 from agent.finals.steps import CopyStandings

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
-from agent.boards.finals import Final, Step, content_digest, next_step
+from agent.boards.finals.protocol import Final, Step, content_digest, next_step
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
 from agent.replica.final_marks import SayFinal

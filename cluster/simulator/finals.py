@@ -18,14 +18,14 @@ from functools import partial
 
 import msgpack
 
-from agent.boards.final_rows import FinalRow
-from agent.boards.finals import DIGEST_BYTES, Certificate, certifiable
+from agent.boards.finals.protocol import DIGEST_BYTES, Certificate, certifiable
+from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.space import MARKS_SPACE
 from agent.finals.standings import summed
 from agent.finals.steps import CopyStandings, closed_windows
 from agent.replica.final_marks import OverrideFinal
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import Surroundings

@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager
 from functools import lru_cache
 
 from agent.boards.erasures import Erasures
-from agent.boards.final_rows import FinalRow, ListHeader
-from agent.store.final_list import Held, ListReader, chunk_count, rows_in, unpaced, write_list
+from agent.boards.finals.rows import FinalRow, ListHeader
+from agent.store.lists.list_file import Held, ListReader, chunk_count, rows_in, unpaced, write_list
 
 CHUNK_ROWS = 2  # so that a list of a few rows is sent in parts
 

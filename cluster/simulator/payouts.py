@@ -15,12 +15,12 @@ from typing import Any
 import msgpack
 import msgspec
 
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rows import FinalRow
 from agent.crdt.slot import Kind
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
 from agent.finals.steps import CopyStandings
-from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
-from agent.store.finals import certified_versions, final_in
+from agent.store.lists.feed import FeedEntry, append, feed_id, is_listed
+from agent.store.lists.marks import certified_versions, final_in
 from agent.store.schema import DERIVED
 from cluster.expected_rewards import expected_rewards
 from cluster.simulator import lists, plain

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 
 import msgpack
 
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Key, Value
 from agent.replica.moderation import LiftBan, SetBan
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import Moderate

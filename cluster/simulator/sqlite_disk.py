@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from agent.boards.erasures import Erasures
-from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.finals.rows import FinalRow, ListHeader
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored
@@ -35,10 +35,10 @@ from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store import split
 from agent.store.backup import adopt, write_backup
-from agent.store.final_list import Held, unpaced
-from agent.store.finals import possibly_late
 from agent.store.identity import Identity, Life
-from agent.store.list_folder import list_files
+from agent.store.lists.folder import list_files
+from agent.store.lists.list_file import Held, unpaced
+from agent.store.lists.marks import possibly_late
 from agent.store.lock import DATABASE
 from agent.store.schema import open_flusher, open_reader, open_writer
 from agent.store.snapshot import SqliteSnapshot

@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 from agent.boards.due_marks import due_marks
-from agent.boards.finals import final_of, said_key, versioned_key
+from agent.boards.finals.protocol import final_of, said_key, versioned_key
 from agent.crdt.slot import Kind
 from agent.finals import steps
 from agent.finals.deadline import elected, with_deadline

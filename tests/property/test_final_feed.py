@@ -8,7 +8,7 @@ import pytest
 
 from agent.errors import Malformed
 from agent.finals.feed_cursor import FeedCursor, parse_feed_cursor, read_feed
-from agent.store.final_feed import FeedEntry, append, feed_id
+from agent.store.lists.feed import FeedEntry, append, feed_id
 from agent.store.schema import DERIVED
 
 

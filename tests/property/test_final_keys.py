@@ -6,8 +6,8 @@ import msgpack
 import pytest
 import zstandard
 
-from agent.boards.final_rows import FinalRow, hash_of_shards, pack_chunk
-from agent.boards.finals import Certificate
+from agent.boards.finals.protocol import Certificate
+from agent.boards.finals.rows import FinalRow, hash_of_shards, pack_chunk
 from agent.finals.conversion.certificates import OldShard, OldVersion, OldWindow
 from agent.finals.conversion.rows import OldRows, merged_rows
 from agent.shards import shard_of

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from agent.finals import parts, steps
-from agent.finals.leagues.keeper import Keeper
+from agent.leagues.keeper import Keeper
 from cluster.simulator import simulate
 from cluster.simulator.shards import leagues
 

@@ -8,17 +8,17 @@ import pytest
 
 from agent.boards.bands import Band
 from agent.boards.definition import Definition
-from agent.boards.final_rewards import Rewards
-from agent.boards.final_rows import standing_digest
-from agent.boards.finals import content_digest
+from agent.boards.finals.protocol import content_digest
+from agent.boards.finals.rewards import Rewards
+from agent.boards.finals.rows import standing_digest
 from agent.boards.groupings import Grouping
 from agent.boards.rules.base import Standing
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.windows.spec import WindowSpec
 from agent.finals import feed_cursor, standings
 from agent.finals.changes import FinalChanges
-from agent.store.final_feed import feed_id
-from agent.store.final_index import Index
+from agent.store.lists.feed import feed_id
+from agent.store.lists.index import Index
 from cluster.simulator import events as ev
 from cluster.simulator import payouts, simulate
 from cluster.simulator.report import play

@@ -7,7 +7,7 @@ from itertools import chain, count
 import pytest
 
 from agent.boards.bans import Bans
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.finals import certifier
 from agent.finals.certifier import Certifier
 from agent.finals.drafting import merged_list

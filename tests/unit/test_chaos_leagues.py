@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.boards.finals import Certificate, versioned_key
+from agent.boards.finals.protocol import Certificate, versioned_key
 from agent.crdt.slot import Kind
 from agent.crdt.space import Space, encode_space
 from cluster.chaos.disks import FINAL_ROWS, boards_losing_lists

@@ -8,7 +8,7 @@ import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.erasures import confirmation_cell, id_of, pseudonym
-from agent.boards.final_rows import NO_HEADER, FinalRow
+from agent.boards.finals.rows import NO_HEADER, FinalRow
 from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
@@ -17,8 +17,8 @@ from agent.entry import Entry
 from agent.errors import Malformed, MemberErased, Refused, TooLarge
 from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames
 from agent.replica.moderation import Erase, Retract
-from agent.store.final_list import unpaced
-from agent.store.list_folder import ListFolder
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import unpaced
 from tests.unit.core_agents import (
     DAILY,
     KEY_16,

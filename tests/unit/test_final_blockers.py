@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from agent.boards.final_blockers import Lack, Waits, stage_of, waits_of
-from agent.boards.finals import Certificate, Final, Override, Said
+from agent.boards.finals.blockers import Lack, Waits, stage_of, waits_of
+from agent.boards.finals.protocol import Certificate, Final, Override, Said
 
 ALL = ("a", "b", "c")
 ONE, TWO = b"1" * 32, b"2" * 32

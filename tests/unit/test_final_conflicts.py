@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.boards.finals import Certificate, Final, Override
+from agent.boards.finals.protocol import Certificate, Final, Override
 
 BY_DEADLINE = Certificate(0, b"\1" * 32, 4, ("a", "b"), absent=("c",))
 BY_C = Certificate(1, b"\2" * 32, 2, ("c",))

@@ -4,8 +4,8 @@ import msgpack
 import pytest
 
 from agent.boards.definition import changeable
-from agent.boards.final_blockers import waits_of
-from agent.boards.finals import Certificate, Final, Said, vote_body, vote_in
+from agent.boards.finals.blockers import waits_of
+from agent.boards.finals.protocol import Certificate, Final, Said, vote_body, vote_in
 from agent.errors import Malformed
 from agent.finals.conversion.certificates import OldShard, OldVersion, OldWindow
 from agent.finals.deadline import elected

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from agent.boards.final_rows import NO_HEADER, FinalRow, PartPlace, pack_chunk, row_in
-from agent.store.final_list import ListReader, write_list
+from agent.boards.finals.rows import NO_HEADER, FinalRow, PartPlace, pack_chunk, row_in
+from agent.store.lists.list_file import ListReader, write_list
 
 
 def row_of(number):

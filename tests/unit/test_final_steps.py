@@ -7,15 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.boards.final_rows import (
-    FinalHash,
-    FinalRow,
-    pack_chunk,
-    ranked_rows,
-    unpack_chunk,
-    without_names,
-)
-from agent.boards.finals import (
+from agent.boards.finals.protocol import (
     Certificate,
     Final,
     Step,
@@ -25,6 +17,14 @@ from agent.boards.finals import (
     override_body,
     said_key,
     versioned_key,
+)
+from agent.boards.finals.rows import (
+    FinalHash,
+    FinalRow,
+    pack_chunk,
+    ranked_rows,
+    unpack_chunk,
+    without_names,
 )
 from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt.cell import Value

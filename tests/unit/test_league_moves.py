@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from agent.boards.final_rewards import Rewards
-from agent.boards.final_rows import FinalRow, ListHeader
+from agent.boards.finals.rewards import Rewards
+from agent.boards.finals.rows import FinalRow, ListHeader
 from agent.boards.tiers import League, Tier
-from agent.finals.leagues.moves import MovesQuery, moves_in
+from agent.leagues.moves import MovesQuery, moves_in
 from agent.shards import shard_of
-from agent.store.final_list import ListReader, unpaced, write_list
+from agent.store.lists.list_file import ListReader, unpaced, write_list
 
 TIERS = (Tier("low", promote=3), Tier("mid", 2, 3), Tier("top", relegate=40, size="all"))
 DIVISIONS = [f"{tier}/{number}" for tier in ("low", "mid", "removed") for number in range(25)]
@@ -86,7 +86,7 @@ def test_index_of_a_division_is_read_once_for_all_pages_and_shards(db):
 
 
 def test_divisions_beyond_the_limit_are_not_cached(db, monkeypatch):
-    monkeypatch.setattr("agent.finals.leagues.moves.CACHED_DIVISIONS_MAX", 5)
+    monkeypatch.setattr("agent.leagues.moves.CACHED_DIVISIONS_MAX", 5)
     held, lines = write_league(db, 0), {}
     assert read_moves(db, held, lines) == [*served_moves(db)]
     assert len(lines) == 5

@@ -10,8 +10,8 @@ from tallyring.redis.leagues import in_league
 
 from agent.boards.definition import Definition, check, to_body
 from agent.boards.erasures import seat_pseudonym
-from agent.boards.final_rewards import Rewards
-from agent.boards.finals import rewards_in
+from agent.boards.finals.protocol import rewards_in
+from agent.boards.finals.rewards import Rewards
 from agent.boards.leagues import leagues_of
 from agent.crdt import tier
 from agent.entry import Entry

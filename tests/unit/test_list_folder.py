@@ -5,11 +5,11 @@ from contextlib import closing
 import pytest
 
 from agent.boards.erasures import Erasures, id_of, key_cell, tombstone_cell
-from agent.boards.final_rows import NO_HEADER, ranked_rows, unpack_chunk
+from agent.boards.finals.rows import NO_HEADER, ranked_rows, unpack_chunk
 from agent.crdt.cell import Row
 from agent.errors import StoreError
-from agent.store.final_list import unpaced
-from agent.store.list_folder import MEMBERS, ListFolder, lists_folder
+from agent.store.lists.folder import MEMBERS, ListFolder, lists_folder
+from agent.store.lists.list_file import unpaced
 from tests.integration.fixtures.file_damage import edit
 
 KEY = bytes(16)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.finals.supply import Need, Supply
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 from tests.waiting import eventually
 
 

@@ -11,9 +11,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.boards.final_rewards import Rewards
-from agent.boards.final_rows import Order, hash_of_shards
-from agent.boards.finals import OMITTED, Certificate, final_of, override_body, versioned_key
+from agent.boards.finals.protocol import (
+    OMITTED,
+    Certificate,
+    final_of,
+    override_body,
+    versioned_key,
+)
+from agent.boards.finals.rewards import Rewards
+from agent.boards.finals.rows import Order, hash_of_shards
 from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind

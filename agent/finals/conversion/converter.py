@@ -16,8 +16,8 @@ from typing import NamedTuple
 import structlog
 
 from agent.background_loop import BackgroundLoop
-from agent.boards.final_rows import hash_of_shards, split_chunk, unpack_chunk
-from agent.boards.finals import order_of
+from agent.boards.finals.protocol import order_of
+from agent.boards.finals.rows import hash_of_shards, split_chunk, unpack_chunk
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, TIES_SPACE
 from agent.errors import NotFound, TallyringError, Unavailable
@@ -34,15 +34,15 @@ from agent.finals.conversion.rows import OldRows, merged_rows
 from agent.finals.parts import part_of
 from agent.finals.peer_calls import ChunkMissing, FinalCalls
 from agent.finals.supply import Content, Supply
+from agent.job import Job
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.features import ONE_LIST
 from agent.replica.final_marks import AddMarks
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
-from agent.store.final_list import Held
-from agent.store.finals import final_in
-from agent.store.job import Job
-from agent.store.old_lists import delete_chunks, old_chunk, old_copies, old_spaces
+from agent.store.lists.list_file import Held
+from agent.store.lists.marks import final_in
+from agent.store.lists.old_rows import delete_chunks, old_chunk, old_copies, old_spaces
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 

@@ -14,7 +14,7 @@ from functools import reduce
 from itertools import islice
 from typing import NamedTuple
 
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rows import FinalRow
 from agent.boards.score_encoding import ScoreEncoding
 
 

@@ -14,7 +14,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 from typing import NamedTuple
 
-from agent.boards.final_rows import (
+from agent.boards.finals.protocol import VERSION_BYTES
+from agent.boards.finals.rows import (
     FinalRow,
     ListHeader,
     ListPart,
@@ -24,15 +25,14 @@ from agent.boards.final_rows import (
     split_chunk,
     unpack_chunk,
 )
-from agent.boards.finals import VERSION_BYTES
 from agent.boards.score_encoding import ScoreEncoding
 from agent.crdt import body
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.finals.conversion.certificates import OldVersion
 from agent.finals.conversion.order import Doubts, RowOrder, SortKey
-from agent.store.final_list import chunk_count
-from agent.store.old_lists import origins_in
+from agent.store.lists.list_file import chunk_count
+from agent.store.lists.old_rows import origins_in
 
 HASH_PREFIX_BYTES = 8
 EXACT = 2

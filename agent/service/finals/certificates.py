@@ -7,8 +7,8 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_rows import Order
-from agent.boards.finals import Certificate, Final, Override
+from agent.boards.finals.protocol import Certificate, Final, Override
+from agent.boards.finals.rows import Order
 from agent.boards.score_format import ScoreFormat
 from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339

@@ -13,8 +13,8 @@ from typing import NamedTuple
 import msgspec
 from msgspec import UNSET
 
-from agent.boards.final_rows import CHUNK_ROWS, FinalHash
-from agent.boards.finals import Certificate
+from agent.boards.finals.protocol import Certificate
+from agent.boards.finals.rows import CHUNK_ROWS, FinalHash
 from agent.errors import Malformed
 from agent.finals.export_lines import (
     FORMAT,
@@ -32,7 +32,7 @@ from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version, is_cached
 from agent.service.finals.names import SEPARATOR
 from agent.shards import ring_name
-from agent.store.final_list import ListReader, Summary
+from agent.store.lists.list_file import ListReader, Summary
 
 
 class KeyAnswer(msgspec.Struct):

@@ -12,7 +12,7 @@ from functools import partial
 
 import msgspec
 
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.crdt.space import decode_space
 from agent.finals.changes import Revision
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
@@ -22,8 +22,8 @@ from agent.service.finals.certificates import Mode, certificate_answer
 from agent.service.finals.lookup import board_of, check_converted
 from agent.service.finals.names import SEPARATOR, certified_as, name_of, prefix_of
 from agent.service.services import Services
-from agent.store.final_feed import FeedEntry, append, feed_id, is_listed
-from agent.store.finals import certified_spaces, certified_versions, final_in
+from agent.store.lists.feed import FeedEntry, append, feed_id, is_listed
+from agent.store.lists.marks import certified_spaces, certified_versions, final_in
 from agent.store.snapshot import SqliteSnapshot
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agent.boards.final_rewards import Rewards
+from agent.boards.finals.rewards import Rewards
 from agent.boards.groupings import DIVISION_BYTES_MAX, value_bytes
 from agent.crdt.group import is_division
 from agent.errors import Malformed

@@ -9,17 +9,17 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.bans import Bans
-from agent.boards.finals import Certificate
+from agent.boards.finals.protocol import Certificate
 from agent.entry import Score
 from agent.finals.shard_calls import SHARD_LATE
 from agent.finals.standings import LATE_SHOWN_MAX
 from agent.limits import PAGE_DEFAULT
+from agent.pace import Pace
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import FinalRequest, certificate_of, find_final
-from agent.store.final_list import ListReader
-from agent.store.pace import Pace
+from agent.store.lists.list_file import ListReader
 
 STEP_ROWS = 50
 

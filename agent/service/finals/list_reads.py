@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from agent.boards.finals import Certificate
+from agent.boards.finals.protocol import Certificate
 from agent.errors import NotFound, Unavailable
 from agent.service.finals.lookup import RequestedFinal
 from agent.service.services import Services
-from agent.store.final_list import Held, ListReader
+from agent.store.lists.list_file import Held, ListReader
 
 Result = TypeVar("Result")
 FETCH_WAIT_S = 5.0  # below the timeout of calls between shards

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from agent.boards.bans import window_scope
 from agent.boards.catalog import Board, BoardWindow
-from agent.boards.final_blockers import Lack, Stage
-from agent.boards.finals import Certificate, Final, certifiable
+from agent.boards.finals.blockers import Lack, Stage
+from agent.boards.finals.protocol import Certificate, Final, certifiable
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
@@ -23,8 +23,8 @@ from agent.replica.state import State
 from agent.service.dispatch import Request
 from agent.service.finals.names import SEPARATOR, certified_as, prefix_of, suffix_of
 from agent.service.services import Services
-from agent.store.final_list import Held
-from agent.store.finals import final_in
+from agent.store.lists.list_file import Held
+from agent.store.lists.marks import final_in
 from agent.store.snapshot import SqliteSnapshot
 
 LACKS = {

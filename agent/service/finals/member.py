@@ -11,9 +11,9 @@ from cachetools import LRUCache
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Catalog
-from agent.boards.final_rewards import GroupPlace, Rewards
-from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Certificate
+from agent.boards.finals.protocol import Certificate
+from agent.boards.finals.rewards import GroupPlace, Rewards
+from agent.boards.finals.rows import FinalRow
 from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
@@ -34,7 +34,7 @@ from agent.service.finals.lookup import (
     name_of_final,
 )
 from agent.service.services import Services
-from agent.store.final_list import Held, ListReader
+from agent.store.lists.list_file import Held, ListReader
 
 FINALS_CACHED = 1_024
 LOOKUPS_MAX = 64  # that share one read of a list

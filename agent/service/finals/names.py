@@ -6,9 +6,9 @@ it again with other dates. The first to be certified keeps the ID, and the other
 
 from __future__ import annotations
 
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.crdt.space import NO_SHAPE, Space, encode_space, shape_prefix
-from agent.store.finals import final_in, shapes_said
+from agent.store.lists.marks import final_in, shapes_said
 from agent.store.snapshot import SqliteSnapshot
 
 SEPARATOR = "~"  # never part of a window ID

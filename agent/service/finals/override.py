@@ -12,9 +12,9 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_blockers import Lack, Stage, Waits, stage_of
-from agent.boards.final_rows import ListHeader
-from agent.boards.finals import certifiable, order_of, rewards_in
+from agent.boards.finals.blockers import Lack, Stage, Waits, stage_of
+from agent.boards.finals.protocol import certifiable, order_of, rewards_in
+from agent.boards.finals.rows import ListHeader
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.finals.deadline import deadline_ms
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import closed_windows, waits
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.names import name_of
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 from agent.store.snapshot import SqliteSnapshot
 
 

@@ -6,7 +6,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.final_rewards import GroupPlace
+from agent.boards.finals.rewards import GroupPlace
 from agent.boards.score_format import ScoreFormat
 from agent.entry import Score, rfc3339
 from agent.finals.comparison import SHOWN_MAX, Change, Result

@@ -9,7 +9,7 @@ from agent.errors import Conflict
 from agent.service.finals.lookup import check_converted
 from agent.service.finals.names import prefix_of
 from agent.service.services import Services
-from agent.store.finals import certified_spaces
+from agent.store.lists.marks import certified_spaces
 
 
 async def check_seasons_are_new(services: Services, current: Board, proposed: Board) -> None:

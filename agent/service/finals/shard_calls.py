@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agent.boards.final_rows import Ranked
+from agent.boards.finals.rows import Ranked
 from agent.finals import shard_calls as calls
 from agent.finals.changes import Revision
 from agent.finals.conversion import converter
@@ -11,7 +11,7 @@ from agent.finals.conversion.rows import OldRows
 from agent.finals.parts import Part
 from agent.finals.standings import Late
 from agent.service.services import Services
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 
 
 @calls.SHARD_SURVEY

@@ -7,8 +7,8 @@ from hashlib import blake2b
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.final_rewards import Group, GroupPlace, Rewards
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rewards import Group, GroupPlace, Rewards
+from agent.boards.finals.rows import FinalRow
 from agent.boards.score_format import ScoreFormat
 from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
@@ -28,7 +28,7 @@ from agent.service.finals.certificates import (
 from agent.service.finals.groups import requested_group
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import TAG_SEPARATOR, VersionRequest, find_version, is_cached
-from agent.store.final_list import ListReader
+from agent.store.lists.list_file import ListReader
 
 
 class FinalEntry(msgspec.Struct):

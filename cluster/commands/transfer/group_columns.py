@@ -8,7 +8,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
-from agent.boards.final_rewards import Rewards, group_of
+from agent.boards.finals.rewards import Rewards, group_of
 from agent.crdt.group import is_division
 from agent.limits import PAGE_MEMBERS_MAX
 from cluster.commands.api import Api, segment

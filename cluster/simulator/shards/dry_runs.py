@@ -8,8 +8,8 @@ from agent.finals.comparison import Compared, Result
 from agent.finals.drafting import draft_of
 from agent.finals.expired_bans import expired_bans_in
 from agent.finals.previews import previewed
-from agent.store.final_list import unpaced
-from agent.store.finals import final_in
+from agent.store.lists.list_file import unpaced
+from agent.store.lists.marks import final_in
 from cluster.simulator import lists
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import sorted_shard

@@ -6,11 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Certificate, Final
+from agent.boards.finals.protocol import Certificate, Final
+from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Row
 from agent.finals.steps import CopyStandings
-from agent.store.finals import final_in
+from agent.store.lists.marks import final_in
 from cluster.simulator import lists, plain
 from cluster.simulator.events import HOUR_MS
 from cluster.simulator.shard_events import DEADLINE_MS

@@ -16,15 +16,15 @@ from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.rules.base import Group
 from agent.entry import Entry
 from agent.errors import TallyringError, Unavailable
-from agent.finals.leagues.keeper import Keeper
-from agent.finals.leagues.moves import Decision, Moves, MovesQuery, decisions_in, moves_in
+from agent.leagues.keeper import Keeper
+from agent.leagues.moves import Decision, Moves, MovesQuery, decisions_in, moves_in
 from agent.replica.entries import Write
 from agent.replica.leagues import SeatMembers, SetTiers
 from agent.replica.operation import Imported, Operation, Written
 from agent.replica.state import State
 from agent.shards import shard_of
-from agent.store.final_list import unpaced
-from agent.store.finals import final_in
+from agent.store.lists.list_file import unpaced
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 from cluster.expected_leagues import ExpectedLeague, Seated, expected_moves, overfull_divisions
 from cluster.simulator import lists, plain

@@ -23,8 +23,8 @@ from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.replica.operation import Written
 from agent.shards import shard_of
-from agent.store.final_list import unpaced
-from agent.store.finals import final_in
+from agent.store.lists.list_file import unpaced
+from agent.store.lists.marks import final_in
 from cluster.simulator import final_rows, keeping, lists, plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import Surroundings

@@ -12,7 +12,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from agent.boards.final_rows import CHUNK_ROWS
+from agent.boards.finals.rows import CHUNK_ROWS
 from agent.finals.export_lines import EndLine, read_line
 from agent.finals.signing import is_signed
 from agent.limits import EXPORTS_MAX

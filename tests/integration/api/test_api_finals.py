@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from agent.api.routes import ROUTES
-from agent.boards.final_rows import CHUNK_ROWS
-from agent.boards.finals import Certificate, versioned_key
+from agent.boards.finals.protocol import Certificate, versioned_key
+from agent.boards.finals.rows import CHUNK_ROWS
 from agent.crdt.slot import Kind
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,

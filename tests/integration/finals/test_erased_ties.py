@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 import pytest
 import pytest_asyncio
 
-from agent.store.final_list import ListReader
-from agent.store.list_folder import list_files, lists_folder
+from agent.store.lists.folder import list_files, lists_folder
+from agent.store.lists.list_file import ListReader
 from tests.integration.finals.test_rewards import (
     REWARDS,
     assert_certified,

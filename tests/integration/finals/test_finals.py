@@ -22,7 +22,7 @@ from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
 from agent.replica.entries import Write
 from agent.replica.moderation import Erase, SetBan
-from agent.store import list_folder
+from agent.store.lists import folder as list_folder
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     certified,

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.boards.finals import final_of
+from agent.boards.finals.protocol import final_of
 from agent.boards.rules.base import Group
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind

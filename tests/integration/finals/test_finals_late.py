@@ -15,8 +15,8 @@ from agent.replica.board_changes import Reset
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.retention.due import look
-from agent.store.final_list import Held
-from agent.store.finals import possibly_late
+from agent.store.lists.list_file import Held
+from agent.store.lists.marks import possibly_late
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     certified,

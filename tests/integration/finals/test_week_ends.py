@@ -14,8 +14,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.final_rows import FinalRow
-from agent.boards.finals import Final, final_of
+from agent.boards.finals.protocol import Final, final_of
+from agent.boards.finals.rows import FinalRow
 from agent.boards.rules.base import Group
 from agent.boards.windows.retention_marks import series_window_of
 from agent.boards.windows.spec import WindowSpec
@@ -25,7 +25,7 @@ from agent.entry import Entry
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from agent.replica.operation import Written
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
 from tests.waiting import eventually
 

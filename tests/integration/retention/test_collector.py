@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from agent.boards.bans import BY_ITSELF, ban_key, ban_of
-from agent.boards.final_rows import FinalRow, pack_chunk, unpack_chunk
+from agent.boards.finals.rows import FinalRow, pack_chunk, unpack_chunk
 from agent.boards.rules.base import Group
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
@@ -24,8 +24,8 @@ from agent.replica.entries import Write
 from agent.replica.moderation import Erase, SetBan
 from agent.retention.due import BATCH_MAX
 from agent.retention.eraser import DROP_CELLS
+from agent.store.lists.old_rows import old_chunk
 from agent.store.lock import DATABASE
-from agent.store.old_lists import old_chunk
 from agent.store.runs import garbage, sweep
 from agent.store.snapshot import SqliteSnapshot
 from tests.integration.fixtures.gossip_rig import Agent, Options, running

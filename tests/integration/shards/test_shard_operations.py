@@ -2,7 +2,7 @@
 
 import json
 
-from agent.boards.final_rows import CHUNK_ROWS
+from agent.boards.finals.rows import CHUNK_ROWS
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import ask
 from tests.waiting import eventually

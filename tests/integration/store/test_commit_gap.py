@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from agent.store import commit_queue, pace
+from agent import pace
+from agent.store import commit_queue
 from tests.integration.fixtures.api_rig import running_api
 from tests.waiting import eventually
 

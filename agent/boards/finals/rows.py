@@ -31,7 +31,7 @@ import msgpack
 import msgspec
 import zstandard
 
-from agent.boards.final_rewards import Rewards
+from agent.boards.finals.rewards import Rewards
 from agent.crdt.total import NEVER_MS
 
 if TYPE_CHECKING:  # the rules, which a command that verifies a file does without

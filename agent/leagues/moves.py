@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple, TypeAlias
 
-from agent.boards.final_rewards import Group
-from agent.boards.finals import kind_in
+from agent.boards.finals.protocol import kind_in
+from agent.boards.finals.rewards import Group
 from agent.boards.tiers import League
 from agent.crdt.group import tier_of_division
 from agent.crdt.slot import Kind
 from agent.shards import shard_of
-from agent.store.final_list import Held, ListReader, Paced
-from agent.store.finals import final_in
+from agent.store.lists.list_file import Held, ListReader, Paced
+from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
 PACE_ROWS = 10

@@ -12,8 +12,8 @@ from typing import NamedTuple
 import msgspec
 import zstandard
 
-from agent.boards.final_rows import CHUNK_BYTES_MAX, split_chunk, without_names
-from agent.store.final_list import Held
+from agent.boards.finals.rows import CHUNK_BYTES_MAX, split_chunk, without_names
+from agent.store.lists.list_file import Held
 
 DELETED_CHUNKS_MAX = 200  # in one transaction
 _ORIGINS_MARKER = b"origins1"

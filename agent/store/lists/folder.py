@@ -1,8 +1,8 @@
-"""The folder with an agent's lists of final standings, one file each (final_list.py).
+"""The folder with an agent's lists of final standings, one file each (list_file.py).
 
     WINDOW.HASH.ROWS.list   WINDOW is a hash of the window's space
     *.part                  a list that is being written
-    members.db              listed_members.py
+    members.db              members.py
 
 Only shard 0 has lists. Their folder is outside that of the shard, so a split leaves it alone. Files
 appear and are replaced by renaming, so readers need no lock.
@@ -20,12 +20,12 @@ from hashlib import blake2b
 from pathlib import Path
 
 from agent.boards.erasures import Erasures
-from agent.boards.final_rows import FinalRow, ListHeader, split_chunk
+from agent.boards.finals.rows import FinalRow, ListHeader, split_chunk
 from agent.errors import StoreError, words_of
-from agent.store.final_list import Held, IsErased, ListReader, Paced, write_list
-from agent.store.listed_members import ListedMembers
+from agent.store.lists.connections import OpenLists
+from agent.store.lists.list_file import Held, IsErased, ListReader, Paced, write_list
+from agent.store.lists.members import ListedMembers
 from agent.store.lock import give, make_folder, sync_file, sync_folder
-from agent.store.open_lists import OpenLists
 
 FOLDER = "finals"
 UNFINISHED = "*.part"

@@ -1,7 +1,7 @@
 """One list of final standings as a SQLite database: writes it, reads it and removes names.
 
-    chunks    its rows (agent/boards/final_rows.py), in the form in which peers exchange them
-    entries   its index (final_index.py), and under the key `s` its `Summary`
+    chunks    its rows (agent/boards/finals/rows.py), in the form in which peers exchange them
+    entries   its index (index.py), and under the key `s` its `Summary`
 
 A finished database never changes: an erasure writes a new one.
 """
@@ -17,8 +17,8 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
-from agent.boards.final_rewards import Group, GroupPlace, Rewards
-from agent.boards.final_rows import (
+from agent.boards.finals.rewards import Group, GroupPlace, Rewards
+from agent.boards.finals.rows import (
     CHUNK_ROWS,
     NO_HEADER,
     FinalRow,
@@ -31,7 +31,7 @@ from agent.boards.final_rows import (
     unpack_chunk,
     without_names,
 )
-from agent.store.final_index import Index, IndexBuilder, content_of, entry_of, fetch_row
+from agent.store.lists.index import Index, IndexBuilder, content_of, entry_of, fetch_row
 from agent.store.schema import is_damage
 
 FORMAT = 1  # the database's `user_version`

@@ -12,8 +12,11 @@ from cachetools import TTLCache
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.errors import Unavailable
-from agent.finals.leagues.keeper import Keeper
-from agent.finals.leagues.moves import (
+from agent.finals.shard_calls import Survey
+from agent.finals.supply import Need, Supply
+from agent.job import Job, run_job
+from agent.leagues.keeper import Keeper
+from agent.leagues.moves import (
     Decision,
     DivisionLines,
     Moves,
@@ -21,16 +24,13 @@ from agent.finals.leagues.moves import (
     decisions_in,
     moves_in,
 )
-from agent.finals.shard_calls import Survey
-from agent.finals.supply import Need, Supply
+from agent.pace import Pace
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.final_list import Held
-from agent.store.job import Job, run_job
-from agent.store.pace import Pace
+from agent.store.lists.list_file import Held
 from agent.store.readers import Readers
 from agent.store.reads import Snapshot
 

@@ -38,15 +38,15 @@ from agent.crdt.cell import Key, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.errors import TallyringError, Unavailable
-from agent.finals.leagues.moves import Decision, Moves, MovesQuery
-from agent.finals.leagues.seats import Unseated, scored_after, scored_among, unseated
 from agent.finals.steps import gets_final, is_closed
+from agent.leagues.moves import Decision, Moves, MovesQuery
+from agent.leagues.seats import Unseated, scored_after, scored_among, unseated
 from agent.replica.final_marks import changed_since
 from agent.replica.leagues import ApplyMoves, MarkSeated, OpenSeating, SeatMembers
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.store.committer import Commit
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from enum import StrEnum
 from typing import Literal, NamedTuple, TypeAlias
 
-from agent.boards.finals import DIGEST_BYTES, Final
+from agent.boards.finals.protocol import DIGEST_BYTES, Final
 from agent.crdt.slot import Kind
 
 Stage: TypeAlias = Literal["open", "closed", "settled", "frozen", "certified"]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, Self, TypeVar
 
-from agent.store import pace
+from agent import pace
 
 Result = TypeVar("Result")
 

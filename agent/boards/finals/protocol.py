@@ -48,8 +48,8 @@ import msgspec
 
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.definition import Definition
-from agent.boards.final_rewards import Rewards
-from agent.boards.final_rows import SUM_MODULUS, Order
+from agent.boards.finals.rewards import Rewards
+from agent.boards.finals.rows import SUM_MODULUS, Order
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import INTEGERS, ScoreFormat
 from agent.crdt import body
@@ -570,7 +570,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         encoding: determines the order of the rows.
         key: for hashing the names in the rows.
         hidden: the sum of the digests of the window's banned members (bans.py).
-        total: the sum of the standings' digests (final_rows.py).
+        total: the sum of the standings' digests (rows.py).
         is_sharded: the same rows then have another hash than before the first split.
         base: of a revision, the hash of the list that it replaces, and its `current_rules`.
     """

@@ -24,8 +24,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
-from agent.boards.final_rewards import Group
-from agent.boards.final_rows import FinalRow
+from agent.boards.finals.rewards import Group
+from agent.boards.finals.rows import FinalRow
 from agent.store.schema import is_damage
 
 BUCKET_MEMBERS = 256  # on average, so that a bucket fits one SQLite page

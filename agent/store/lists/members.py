@@ -13,8 +13,8 @@ from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 
-from agent.store.final_index import name_hash
-from agent.store.final_list import Paced
+from agent.store.lists.index import name_hash
+from agent.store.lists.list_file import Paced
 from agent.store.schema import is_damage
 
 BUCKETS_PER_STEP = 8

@@ -9,11 +9,11 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
-from agent.boards.finals import Final, final_of, kind_in
+from agent.boards.finals.protocol import Final, final_of, kind_in
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
 from agent.replica.final_marks import MarkUnchanged
-from agent.store.final_list import Held
+from agent.store.lists.list_file import Held
 from agent.store.lookup import above
 from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot

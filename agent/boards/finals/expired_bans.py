@@ -20,7 +20,7 @@ from agent.boards.bans import (
     is_undecided,
 )
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals import Final
+from agent.boards.finals.protocol import Final
 from agent.crdt.cell import Value
 from agent.limits import CLOCK_OFF_MS
 

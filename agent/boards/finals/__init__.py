@@ -1,0 +1,1 @@
+"""Final standings without I/O: the protocol that certifies them, their rows and rewards."""
