@@ -1,19 +1,9 @@
 """Garbage collection: closes windows, deletes their cells and erased names, lifts expired bans.
 
-    marks      close, acknowledge and collect windows and buckets of idempotency records that are
-               over (agent/boards/windows/retention_marks.py)
-    cells      drop collected spaces whole; delete the cells of erased names, a chunk at a time
-    erasures   confirm tombstones of names that are gone from this file; drop the names from
-               tombstones that all agents have confirmed
-    bans       lift the expired ones
-
-The loop is woken by commits that change any of this, and by a timer. It submits operations to the
+due.py decides what expires, and eraser.py has the stages of an erasure. The loop is woken by a
+timer, and by commits that change marks, bans, erasures or the ring. It submits operations to the
 commit queue like a client. If one is refused (a full disk, a busy writer), the next turn tries
-again. An agent that was removed from the ring does nothing. An agent that has not caught up sets no
-marks and drops no names. Marks and lifted bans can't be undone, so they need a confirmed time
-(agent/ring_clock.py).
-
-due.py decides what expires, and eraser.py has the stages of an erasure.
+again. An agent that was removed from the ring does nothing.
 """
 
 from __future__ import annotations

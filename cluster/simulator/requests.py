@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 import msgpack
 
@@ -25,28 +26,21 @@ from cluster.simulator.keyed import Applied, KeyedEntries
 NO_NOTE = Note()
 
 
+@dataclass(slots=True)
 class Requests:
     """Sends what a script's clients write, and enters into the history what was acknowledged."""
 
-    def __init__(
-        self,
-        history: History,
-        seen: Counter[str],
-        keyed: KeyedEntries,
-        actors: Actors,
-        corrections: Corrections,
-    ) -> None:
-        self._corrections = corrections
-        self._history = history
-        self._seen = seen
-        self._keyed = keyed
-        self._actors = actors
-        self.groups = Groups(history, seen)
+    history: History
+    seen: Counter[str]
+    keyed: KeyedEntries
+    actors: Actors
+    corrections: Corrections
+    groups: Groups
 
     def send(self, agent: SimulatedAgent, event: Writes, now_ms: int) -> list[str]:
         """Commit all requests of the event as one batch; what is wrong with the answers."""
         if agent.closed:
-            self._seen["write refused: " + agent.closed] += 1
+            self.seen["write refused: " + agent.closed] += 1
             return []
         if "fails" in event.disk:  # so that it fails with these requests, and nothing else
             agent.settle(now_ms)
@@ -63,9 +57,7 @@ class Requests:
         answers = agent.run(operations, now_ms)
         agent.disk.fails = "works"
         written = {row.key for row in agent.disk.own_rows[before:] if plain.is_record(row.key)}
-        outcome = _Outcome(
-            self._history, self._seen, self._keyed, self._actors, self._corrections, batch
-        )
+        outcome = _Outcome(self, batch)
         outcome.fresh = {key for key in written if key not in records}
         outcome.lost = event.disk == "fails"
         for figures, answer in zip(event.requests, answers, strict=True):
@@ -81,20 +73,9 @@ class _Outcome:
     lost: whether nothing is stored of what has an unknown outcome.
     """
 
-    def __init__(
-        self,
-        history: History,
-        seen: Counter[str],
-        keyed: KeyedEntries,
-        actors: Actors,
-        corrections: Corrections,
-        batch: Batch,
-    ) -> None:
-        self._corrections = corrections
-        self._history = history
-        self._seen = seen
-        self._keyed = keyed
-        self._actors = actors
+    def __init__(self, requests: Requests, batch: Batch) -> None:
+        self._history, self._seen, self._keyed = requests.history, requests.seen, requests.keyed
+        self._actors, self._corrections = requests.actors, requests.corrections
         self._batch = batch
         self._agent = batch.agent
         self._now_ms = batch.now_ms

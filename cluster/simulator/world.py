@@ -27,6 +27,7 @@ from cluster.simulator.corrections import Corrections
 from cluster.simulator.events import START_MS, Event, told
 from cluster.simulator.faults import Faults, MakeDisk
 from cluster.simulator.finals import Finals
+from cluster.simulator.groups import Groups
 from cluster.simulator.history import History
 from cluster.simulator.keyed import KeyedEntries
 from cluster.simulator.newer import NewerAgent
@@ -76,10 +77,10 @@ class World:
         self.keyed = KeyedEntries(self.history, self.seen)
         self.actors = Actors(self.history)
         self.corrections = Corrections(self.history, self.seen, self.keyed)
+        self.groups = Groups(self.history, self.seen)
         self._requests = Requests(
-            self.history, self.seen, self.keyed, self.actors, self.corrections
+            self.history, self.seen, self.keyed, self.actors, self.corrections, self.groups
         )
-        self.groups = self._requests.groups
         self.profiles = Profiles(self.history, self.seen)
         self.newer = NewerAgent(self.history)
         self.sketches = Sketches(self.history, settings.omit)
