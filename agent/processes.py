@@ -53,6 +53,12 @@ class Processes:
         self._running: dict[int, Child] = {}
         self._stopping = False
         self._alive, self._held = os.pipe()
+        # Python runs a handler only once the current system call returns, so a signal just before
+        # os.wait would be ignored. Every signal writes to this pipe instead, and `watch` reads it.
+        self._signals, self._wakeup = os.pipe()
+        os.set_blocking(self._wakeup, False)
+        signal.set_wakeup_fd(self._wakeup, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
         for number in ENDS:
             signal.signal(number, self._stop)
 
@@ -77,10 +83,12 @@ class Processes:
 
     def _begin(self, child: Child) -> int:
         """Do the work of a process; returns its exit code."""
-        for number in ENDS:
+        signal.set_wakeup_fd(-1)
+        for number in (*ENDS, signal.SIGCHLD):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDS)
-        os.close(self._held)
+        for descriptor in (self._held, self._signals, self._wakeup):
+            os.close(descriptor)
         if self._lock is not None:
             os.close(self._lock)
         Thread(target=_end_with_parent, args=(self._alive,), daemon=True).start()
@@ -98,7 +106,10 @@ class Processes:
     def watch(self) -> int:
         """Start whatever dies again, until all have ended by themselves or this one is stopped."""
         while self._running:
-            pid, status = os.wait()
+            pid, status = os.waitpid(-1, os.WNOHANG)
+            if not pid:
+                os.read(self._signals, 1)
+                continue
             child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
             if self._stopping or child is None:  # PID 1 of a container also inherits orphans
                 continue
