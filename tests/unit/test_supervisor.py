@@ -3,7 +3,6 @@
 import subprocess
 import sys
 
-
 SCRIPT = """
 import os, time
 from agent.processes import Child, Processes
@@ -47,4 +46,4 @@ raise SystemExit(processes.watch())
 
 
 def test_sigterm_stops_the_children_even_if_it_interrupts_no_system_call():
-    subprocess.run([sys.executable, "-c", SIGNALED], check=True, timeout=PATIENCE_S)
+    subprocess.run([sys.executable, "-c", SIGNALED], check=True, timeout=60)
