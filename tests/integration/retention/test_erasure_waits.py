@@ -125,4 +125,5 @@ async def test_unreachable_peer_is_reported(tmp_path, monkeypatch):
         await eventually(lambda: [link.state for link in a.peers.status()] == ["down"])
         assert not any("erasures" in alarm for alarm in a.peers.region_alarms())
         await a.do(Erase(NAME.encode(), bytes(16)))
-        assert any("cannot reach b" in alarm for alarm in a.peers.region_alarms())
+        # An exchange that b had already answered may still complete, which resets DOWN_S.
+        await eventually(lambda: any("cannot reach b" in each for each in a.peers.region_alarms()))
