@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import structlog
 
+from agent.archive.archiver import Archiver
 from agent.backups.schedule import BackupSchedule
 from agent.config import Config
 from agent.errors import Indefinite, Refused
@@ -139,11 +140,16 @@ def assemble(
     readers, counting = _open_readers(stack, store), _open_readers(stack, store)
     listeners: list[Callable[[Commit], None]] = []
     board_now_ms = (manual_clock or ring_clock).now_ms
-    queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting)
+    # The lambdas refer to components that are built later, and that depend on the one built here.
+    archiver: Archiver = Archiver(
+        config, len(local_shards) or 1, board_now_ms, lambda: _retention_ms(peers, manual_clock)
+    )
+    stack.callback(archiver.spool.seal)
+    record = archiver.record if config.archive.enabled else None
+    queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting, record)
     queue.start()
     stack.push_async_callback(queue.stop)
-    # The lambdas refer to components that are built later, and that depend on the one built here.
-    peers = Peers(
+    peers: Peers = Peers(
         config,
         secrets,
         queue,
@@ -223,7 +229,7 @@ def assemble(
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
         peers=peers,
-        leaving=Leaving(peers, Handover(peers, calls).lacking),
+        leaving=Leaving(peers, Handover(peers, calls).lacking, archiver.finish),
         cell_scrubber=cell_scrubber,
         auditor=auditor,
         collector=collector,
@@ -239,6 +245,7 @@ def assemble(
         backups=BackupSchedule(
             config, queue, readers, ring_clock.now_ms, peers.joined, len(shards.local)
         ),
+        archiver=archiver,
         profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,
@@ -268,6 +275,7 @@ def assemble(
         "gossip": gossip.run,
         "snapshots": snapshots.run,
         "backups": services.backups.run,
+        "archive": archiver.run,
         "cell_scrubber": cell_scrubber.run,
         "auditor": auditor.run,
         "collector": collector.run,

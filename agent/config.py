@@ -187,6 +187,26 @@ class BackupSection:
 
 
 @dataclass(frozen=True, slots=True)
+class ArchiveSection:
+    """[archive]: the archive of results (docs/guides/archive.md)."""
+
+    enabled: bool = False
+    every: str = "1m"
+    keep: str = "90d"
+    spool_bytes_max: int = 2**30
+
+    @property
+    def every_ms(self) -> int:
+        """The pause between uploads."""
+        return parse_duration(self.every, "archive.every")
+
+    @property
+    def keep_ms(self) -> int:
+        """The age at which a result is deleted."""
+        return parse_duration(self.keep, "archive.keep")
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """One agent's whole configuration."""
 
@@ -201,6 +221,7 @@ class Config:
     api: ApiSection = field(default_factory=ApiSection)
     tls: TlsSection = field(default_factory=TlsSection)
     backup: BackupSection = field(default_factory=BackupSection)
+    archive: ArchiveSection = field(default_factory=ArchiveSection)
 
     @property
     def name(self) -> str:
@@ -360,7 +381,7 @@ def _check(config: Config) -> None:
     _check_origins(config)
     _check_shards(config)
     _check_tls(config)
-    _check_backup(config.backup)
+    _check_backup(config.backup, config.archive)
     if config.agent.clock not in ("system", "manual"):
         raise ConfigError(
             "agent.clock", f"expected 'system' or 'manual', got {config.agent.clock!r}"
@@ -384,7 +405,8 @@ def parse_listen(field_name: str, text: str) -> tuple[str, int]:
 
 
 def _check_positive(config: Config) -> None:
-    for section_name in ("ring", "redis", "gossip", "projection", "repair", "keeping", "api"):
+    names = "ring", "redis", "gossip", "projection", "repair", "keeping", "api", "archive"
+    for section_name in names:
         section = getattr(config, section_name)
         for setting in fields(section):
             value = getattr(section, setting.name)
@@ -448,8 +470,13 @@ def _check_tls(config: Config) -> None:
                 )
 
 
-def _check_backup(backup: BackupSection) -> None:
-    for name, text in (("backup.every", backup.every), ("backup.keep", backup.keep)):
+def _check_backup(backup: BackupSection, archive: ArchiveSection) -> None:
+    for name, text in (
+        ("backup.every", backup.every),
+        ("backup.keep", backup.keep),
+        ("archive.every", archive.every),
+        ("archive.keep", archive.keep),
+    ):
         with suppress(Malformed):
             if parse_duration(text, name):
                 continue
@@ -464,6 +491,8 @@ def _check_backup(backup: BackupSection) -> None:
         )
     if backup.restore and not backup.to:
         raise ConfigError("backup.to", "required when backup.restore is set")
+    if archive.enabled and not backup.to:
+        raise ConfigError("backup.to", "required when archive.enabled is set")
     if backup.restore not in ("", "latest"):
         try:
             time_ms(backup.restore, TIME_MS_MAX)

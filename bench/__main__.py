@@ -15,6 +15,7 @@ import uvloop
 from aiohttp import ClientError
 from rich.console import Console
 
+from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
 from bench.catch_up import catch_up
@@ -45,6 +46,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
     "background": background,
     "backups": backups,
+    "archive": archive,
     "match": match,
     "expiry": expiry,
     "maintenance": maintenance,

@@ -41,6 +41,7 @@ COMMANDS = {
         "bans": ("bans.bans", "List active bans."),
         "disqualifications": ("disqualify.disqualifications", "List disqualifications."),
         "results": ("results.results", "List a member's stored results."),
+        "archive": ("archive.archive", "Search the archive of all accepted results."),
         "retract": ("results.retract", "Permanently retract one result."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),
     },

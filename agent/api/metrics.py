@@ -185,6 +185,8 @@ METRICS: tuple[Metric[Sources], ...] = (
         lambda of: of.services.backups.age_s()),
     gauge("backup_interval_seconds", "The backup.every setting, if backups are scheduled.",
         lambda of: of.services.backups.every_s),
+    gauge("archive_spool_bytes", "Size of the entries that await their upload to the archive.",
+        lambda of: of.services.archiver.spool.size_bytes),
     # Garbage collection
     gauge("collecting_spaces", "Expired windows that still have cells here.",
         lambda of: of.collector.collecting),

@@ -108,6 +108,7 @@ from agent.service import (
     windows,
 )
 from agent.service.admin import (
+    archive,
     audit,
     clock,
     faulty,
@@ -653,6 +654,8 @@ _MODERATION = (
         codes=("too_large", "feature_unsupported", *CLOSED_CODES),
     ),
     Route("GET", "/v1/members/{member}", erasures.show_erasure, codes=("not_erased",)),
+    Route("GET", "/v1/archive", archive.show_archive, codes=("busy",)),
+    Route("POST", "/v1/archive/erased", archive.find_erased, body="batch"),
 )
 
 _RING = (

@@ -27,10 +27,10 @@ class Bucket:
         with self._errors("open"):
             self._store = _s3_store(self.url) if self.folder is None else FolderStore(self.folder)
 
-    def folders(self) -> list[str]:
-        """The names of the top-level folders."""
-        with self._errors("list"):
-            return self._store.folders()
+    def folders(self, prefix: str = "") -> list[str]:
+        """The sorted names of the folders directly in a folder."""
+        with self._errors(f"list {prefix}".rstrip()):
+            return self._store.folders(prefix)
 
     def objects(self, prefix: str = "") -> dict[str, Stored]:
         """All objects in a folder of the store, and in those below it."""

@@ -189,7 +189,7 @@ def ring_objects(bucket: Bucket, ring: str | None) -> dict[str, Stored]:
     """
     objects = bucket.objects(ring) if ring and NAME.fullmatch(ring) else {}
     failures = []
-    for folder in () if objects else bucket.folders():
+    for folder in () if objects else filter(NAME.fullmatch, bucket.folders()):
         try:
             objects |= bucket.objects(folder)
         except StoreError as error:

@@ -24,9 +24,9 @@ class FolderStore:
             raise FileNotFoundError("no such folder")
         self._root = root
 
-    def folders(self) -> list[str]:
-        """The names of the top-level folders."""
-        return sorted(path.name for path in _entries(self._root) if path.is_dir())
+    def folders(self, prefix: str) -> list[str]:
+        """The sorted names of the folders directly in a folder."""
+        return sorted(path.name for path in _entries(self._root / prefix) if path.is_dir())
 
     def objects(self, prefix: str) -> dict[str, Stored]:
         """The objects in and below a folder. An unreadable folder is an error, never empty."""
@@ -73,7 +73,7 @@ class FolderStore:
             path.parent.rmdir()
 
     def delete_unfinished(self, prefix: str, before_ms: int) -> None:
-        """Delete what interrupted writes left in a region's folder."""
+        """Delete what interrupted writes left in the subfolders of a folder."""
         for path in (self._root / prefix).glob("*/*#*"):
             with suppress(OSError):
                 if path.stat().st_mtime * 1_000 < before_ms:

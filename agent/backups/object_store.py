@@ -18,8 +18,8 @@ class Stored(NamedTuple):
 class ObjectStore(Protocol):
     """Objects by key. Every method raises OSError, whose text has no credentials."""
 
-    def folders(self) -> list[str]:
-        """The names of the top-level folders."""
+    def folders(self, prefix: str) -> list[str]:
+        """The sorted names of the folders directly in a folder."""
 
     def objects(self, prefix: str) -> dict[str, Stored]:
         """The objects in and below a folder; none if it does not exist."""

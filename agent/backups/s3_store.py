@@ -45,10 +45,11 @@ class S3Store:
         with _errors():
             self._client = self._new_client({"timeout": TRANSFER, "read_timeout": STALL})
 
-    def folders(self) -> list[str]:
-        """The names of the top-level folders."""
+    def folders(self, prefix: str) -> list[str]:
+        """The sorted names of the folders directly in a folder."""
         with _errors():
-            return sorted(self._client.list_with_delimiter()["common_prefixes"])
+            paths = self._client.list_with_delimiter(prefix or None)["common_prefixes"]
+        return sorted(path.rpartition("/")[2] for path in paths)
 
     def objects(self, prefix: str) -> dict[str, Stored]:
         """The objects in and below a folder."""

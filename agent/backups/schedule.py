@@ -4,21 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import shutil
-import sys
 import time
-from asyncio.subprocess import PIPE
 from collections.abc import Callable
-from contextlib import suppress
-
-import msgspec
 
 from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Lineage, Part
 from agent.backups.erasure_list import ErasureTask
+from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
-from agent.child_process import import_environment
 from agent.config import Config
 from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
@@ -161,27 +155,10 @@ class BackupSchedule:
         )
 
     async def _run_process(self, task: Task | ErasureTask) -> None:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "agent.backups.upload"),
-            stdin=PIPE,
-            stdout=PIPE,
-            env=os.environ | import_environment(),
-        )
-        assert process.stdin is not None
-        assert process.stdout is not None
-        error = ""
-        try:
-            process.stdin.write(msgspec.json.encode(task) + b"\n")
-            async for line in process.stdout:
-                report = msgspec.json.decode(line, type=Report)
-                self.taken_ms, error = report.taken_ms or self.taken_ms, report.error
-            if code := await process.wait():
-                raise StoreError(error or f"the backup process exited with code {code}")
-        finally:
-            with suppress(ProcessLookupError):
-                process.kill()
-            process.stdin.close()
-            await process.wait()
+        await run_task("agent.backups.upload", task, Report, self._note_backup)
+
+    def _note_backup(self, report: Report) -> None:
+        self.taken_ms = report.taken_ms
 
     async def _remove_copy(self) -> None:
         """A process that was killed leaves its copy of the database."""

@@ -1,29 +1,20 @@
-"""Backs up one shard for one scheduled time, in a process of its own with the lowest priority.
-
-    python -m agent.backups.upload
-
-The agent writes a `Task` or an `ErasureTask` to its standard input, and reads a `Report` per line.
-The process exits when its input is closed, so it does not outlive the agent.
-"""
+"""Backs up one shard for one scheduled time, in its own process with the lowest priority."""
 
 from __future__ import annotations
 
 import hashlib
 import os
 import shutil
-import signal
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from threading import Thread
 from typing import IO
 
 import msgspec
 
-from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     FORMAT,
     Lineage,
@@ -36,14 +27,14 @@ from agent.backups.catalog import (
 )
 from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
+from agent.backups.task_process import bucket_at, serve_task
 from agent.backups.thinning import thin
-from agent.errors import ConfigError, StoreError
+from agent.errors import StoreError
 from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.disk_reserve import missing_bytes
 from agent.store.gradual_files import remove_gradually
 from agent.store.lists.folder import list_files, lists_folder
-from agent.store.lock import make_folder
 
 ROOM_FACTOR = 2  # a copy of the database, and the compressed file
 POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
@@ -69,10 +60,9 @@ class Task(msgspec.Struct, frozen=True, tag=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The time of the region's newest complete backup, or why the task failed."""
+    """The time of the region's newest complete backup."""
 
-    taken_ms: int | None = None
-    error: str = ""
+    taken_ms: int
 
 
 class Upload:
@@ -84,7 +74,7 @@ class Upload:
         self._scratch = self._database.parent / SCHEDULED_FOLDER
         self._prefix = f"{task.part.ring}/{task.part.region}"
         self._began_s = time.monotonic() - (time.time() - task.started_s)
-        self._bucket = _bucket_at(task.url)
+        self._bucket = bucket_at(task.url)
 
     def run(self) -> None:
         """Upload this shard unless that is done, wait for the other shards, and thin."""
@@ -201,12 +191,6 @@ class Upload:
             raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
 
 
-def _bucket_at(url: str) -> Bucket:
-    if Path(url).is_absolute():
-        make_folder(Path(url))
-    return Bucket(url)
-
-
 def _sha256(content: IO[bytes]) -> str:
     digest = hashlib.sha256()
     while block := content.read(2**20):
@@ -215,31 +199,13 @@ def _sha256(content: IO[bytes]) -> str:
     return digest.hexdigest()
 
 
-def _exit_with_agent() -> None:
-    os.read(sys.stdin.fileno(), 1)
-    os._exit(1)
-
-
-def _print(report: Report) -> None:
-    os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
-
-
-def main() -> int:
-    """Carry out the task on standard input; returns the exit code."""
-    os.nice(19)
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    task = msgspec.json.decode(sys.stdin.readline(), type=Task | ErasureTask)
-    Thread(target=_exit_with_agent, daemon=True).start()
-    try:
-        if isinstance(task, Task):
-            Upload(task, _print).run()
-        else:
-            upload_erasures(_bucket_at(task.url), task)
-    except (ConfigError, StoreError, OSError) as error:
-        _print(Report(error=str(error)))
-        return 1
-    return 0
+def _run(task: Task | ErasureTask, report: Callable[[Report], None]) -> None:
+    if isinstance(task, Task):
+        Upload(task, report).run()
+    else:
+        upload_erasures(bucket_at(task.url), task)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    os.nice(19)
+    sys.exit(serve_task(Task | ErasureTask, _run))

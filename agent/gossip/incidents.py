@@ -55,6 +55,8 @@ AlarmName: TypeAlias = Literal[
     "corrections_ignored",
     "erasure_waits",
     "backup",
+    "archive",
+    "archive_gap",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

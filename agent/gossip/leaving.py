@@ -34,12 +34,17 @@ class Leaving:
     Args:
         peers: what this agent knows of its peers.
         lists_lacking: returns, by peer, how many lists of final standings it has yet to fetch.
+        finish_archive: waits until the archive has every accepted entry.
     """
 
     def __init__(
-        self, peers: Peers, lists_lacking: Callable[[], Awaitable[dict[str, int]]]
+        self,
+        peers: Peers,
+        lists_lacking: Callable[[], Awaitable[dict[str, int]]],
+        finish_archive: Callable[[], Awaitable[None]],
     ) -> None:
         self._peers, self._lists_lacking = peers, lists_lacking
+        self._finish_archive = finish_archive
         self._begun = asyncio.Event()
         self._ring: Ring | None = None
         self._departure: Departure | None = None  # once writes are no longer accepted
@@ -138,6 +143,7 @@ class Leaving:
         logger.info("leaving", waits_for=sorted(self.lacking()))
         while self._peers.queue.clients_wait:  # noqa: ASYNC110 -- taken before; what follows is not
             await asyncio.sleep(LOOK_S)
+        await self._finish_archive()
         while (phase := self._next_phase()) != Phase.LEFT:
             if phase != self.phase and await self._finals_are_handed_over():
                 await self._say_removed()

@@ -69,11 +69,15 @@ class Counted(NamedTuple):
 
 
 class WriteOptions(msgspec.Struct, frozen=True):
-    """The encoding of `data`, whether to skip invalid entries, and whether to await a peer."""
+    """The encoding of `data`, whether to skip invalid entries, and whether to await a peer.
+
+    token: the name of the caller's token.
+    """
 
     media: str
     partial: bool
     replicated: bool
+    token: str | None
 
 
 class ShardEntries(msgspec.Struct, array_like=True):
@@ -86,6 +90,7 @@ class ShardEntries(msgspec.Struct, array_like=True):
     media: str
     partial: bool
     replicated: bool
+    token: str | None = None  # older shards neither send nor read it
 
 
 SHARD_COUNT: ShardCall[ShardEntries, Counted]
@@ -111,9 +116,7 @@ async def write(
     """
     region.counts.refused += len(refused)
     if region.shards.count == 1 or not groups:
-        counted = await _count(
-            region, groups, partial=options.partial, replicated=options.replicated
-        )
+        counted = await _count(region, groups, options)
     else:
         counted = await _count_in_shards(region, groups, options)
     if len(groups) == 1 and not refused and not counted.refused:
@@ -128,19 +131,21 @@ async def write(
 
 
 async def _count(
-    region: Region, groups: Sequence[Group], *, partial: bool, replicated: bool
+    region: Region, groups: Sequence[Group], options: WriteOptions | ShardEntries
 ) -> Counted:
     """Count entries in this shard; raises as `write`."""
     counts, catalog, given = region.counts, region.queue.state.catalog, groups
     size = sum([len(group.entries) for group in groups])
     errors: list[EntryError] = []
     try:
-        if partial:
+        if options.partial:
             groups, errors = region.rates.take_some(catalog, groups)
         else:
             region.rates.take(catalog, groups)
         try:
-            receipt = await region.queue.submit(Write(tuple(groups), partial))
+            receipt = await region.queue.submit(
+                Write(tuple(groups), options.partial, options.token)
+            )
         except Refused:
             region.rates.give_back(catalog, groups)
             raise
@@ -166,7 +171,7 @@ async def _count(
         counts.refused += len(errors)
         counts.rate_limited += sum(error.code == "rate_limited" for error in errors)
     counts.accepted += (accepted := size - len(errors) - len(skipped))
-    if replicated and accepted:
+    if options.replicated and accepted:
         await _wait_replicated(region, receipt, errors)
     answers: Sequence[EntryAnswer | None]
     if len(groups) == 1 and not errors:  # the hot path
@@ -187,7 +192,7 @@ async def _count_in_shards(
     region: Region, groups: Sequence[Group], options: WriteOptions
 ) -> Counted:
     """Count entries in the shards of their members."""
-    shards, (media, partial, replicated) = region.shards, msgspec.structs.astuple(options)
+    shards, (media, partial, replicated, token) = region.shards, msgspec.structs.astuple(options)
     parts: dict[int, list[tuple[str, list[Entry], list[int]]]] = {}
     for group in groups:
         of_group: dict[int, tuple[str, list[Entry], list[int]]] = {}
@@ -203,9 +208,9 @@ async def _count_in_shards(
     async def count(shard: int) -> Counted:
         if shard == shards.own:
             mine = [Group(*part) for part in parts[shard]]
-            return await _count(region, mine, partial=partial, replicated=replicated)
+            return await _count(region, mine, options)
         sent = [(board, [*map(sendable, entries)], at) for board, entries, at in parts[shard]]
-        request = ShardEntries(sent, media, partial, replicated)
+        request = ShardEntries(sent, media, partial, replicated, token)
         return await SHARD_COUNT.ask(shards, shard, request, waits=replicated)
 
     if len(parts) == 1 and not partial:  # nothing to merge
@@ -302,7 +307,7 @@ async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
     for _, entries, _ in request.groups:
         restore_data(entries, request.media)
     groups = [Group(*group) for group in request.groups]
-    return await _count(region, groups, partial=request.partial, replicated=request.replicated)
+    return await _count(region, groups, request)
 
 
 async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[EntryError]) -> None:

@@ -33,10 +33,12 @@ class Write(Operation):
     """Entries of one client request: at most one group a board.
 
     partial: entries that are refused are named, and the others are counted; else all or none are.
+    token: the name of the caller's token, for the archive.
     """
 
     groups: tuple[Group, ...]
     partial: bool = False
+    token: str | None = None
 
     from_client = is_entries = True
 

@@ -21,7 +21,6 @@ from agent.region.consistency import AsOf
 from agent.service.answers import WindowAnswer, about
 from agent.service.dispatch import Context, action
 from agent.service.paging import MemberRead, PageCell, find_cells, read_page
-from agent.service.services import Services
 from agent.service.writes import WriteRequest, submit_one
 from agent.store.snapshot import SqliteSnapshot
 
@@ -73,20 +72,20 @@ class ChangeActor(WriteRequest):
 @action("submit", writes=True, placement="member")
 async def put_actor(context: Context, request: ChangeActor) -> ActorChange:
     """Add an actor to a member of a `distinct` board."""
-    return await _write(context.services, request, present=True)
+    return await _write(context, request, present=True)
 
 
 @action("submit", writes=True, placement="member")
 async def delete_actor(context: Context, request: ChangeActor) -> ActorChange:
     """Remove an actor from a member of a `distinct` board."""
-    return await _write(context.services, request, present=False)
+    return await _write(context, request, present=False)
 
 
-async def _write(services: Services, request: ChangeActor, *, present: bool) -> ActorChange:
-    name = request.board
+async def _write(context: Context, request: ChangeActor, *, present: bool) -> ActorChange:
+    services, name = context.services, request.board
     _check_distinct(services.queue.state.catalog.board(name))
     entry = Entry(request.member, actor=request.actor, present=present, at=request.at)
-    submitted = await submit_one(services, request, name, entry)
+    submitted = await submit_one(context, request, name, entry)
     (answer,) = submitted.answers
     assert answer is not None, "without `partial`"
     return ActorChange(

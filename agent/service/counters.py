@@ -78,9 +78,7 @@ async def add_to_counter(context: Context, request: AddToCounter) -> CounterAnsw
     """Increment or decrement a counter."""
     increment = request.increment
     entry = Entry(request.name, increment.by, key=increment.key, at=increment.at)
-    submitted = await submit_one(
-        context.services, request, COUNTERS, entry, member="name", add="by"
-    )
+    submitted = await submit_one(context, request, COUNTERS, entry, member="name", add="by")
     (answer,) = _answers(submitted)
     assert answer is not None, "without `partial`"
     answer.position = submitted.position
@@ -130,9 +128,7 @@ async def add_to_counters(context: Context, request: AddToCounters) -> CountersA
     names = [repr(name[:80]) for name in request.amounts]
     entries = [Entry(name, by) for name, by in request.amounts.items()]
     try:
-        submitted = await submit(
-            context.services, request, Group(COUNTERS, entries, range(len(entries)))
-        )
+        submitted = await submit(context, request, Group(COUNTERS, entries, range(len(entries))))
     except Refused as error:
         if error.errors:
             error.field = names[error.errors[0].index]

@@ -63,9 +63,9 @@ async def write_entries(context: Context, request: WriteEntries) -> WriteAnswer:
             field="window",
         )
     if isinstance(entries, Entry):
-        counted = await submit_one(services, request, board, entries)
+        counted = await submit_one(context, request, board, entries)
     else:
-        counted = await submit(services, request, Group(board, entries, range(len(entries))))
+        counted = await submit(context, request, Group(board, entries, range(len(entries))))
     if request.rank:
         await _add_ranks(services, request, counted)
     return _acknowledgement(request, counted)
@@ -101,7 +101,7 @@ async def write_entries_of_boards(context: Context, request: WriteBoardEntries) 
             refused += errors_of([(index, error) for index in indexes])
         else:
             groups.append(Group(board, entries, indexes))
-    counted = await submit(context.services, request, *groups, refused=refused)
+    counted = await submit(context, request, *groups, refused=refused)
     return _acknowledgement(request, counted)
 
 

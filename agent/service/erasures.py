@@ -39,7 +39,8 @@ class ErasureAnswer(msgspec.Struct):
     """An erasure receipt.
 
     `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
-    every agent has confirmed. `purged` is true once the name is in no file of any agent.
+    every agent has confirmed. `purged` is true once the name is in no file of any agent, other
+    than backups and the archive of results with its spool.
 
     DELETE responses include `changed`, which is false if the member was already erased.
     A dry run adds `cells`, the member's local cell count per board, capped at 10,001.

@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 
 from prometheus_client import CollectorRegistry
 
+from agent.archive.archiver import Archiver
 from agent.backups.schedule import BackupSchedule
 from agent.finals.certifier import Certifier
 from agent.finals.changes import FinalChanges
@@ -83,6 +84,7 @@ class Services(RankServices, Region):
     leagues: Leagues
     redis_scrubber: RedisScrubber
     backups: BackupSchedule
+    archiver: Archiver
     disk: DiskRoom = field(default_factory=DiskRoom)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)

@@ -13,8 +13,7 @@ from agent.errors import EntryError, Malformed, Refused, TooLarge
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from agent.region.writing import DATA_DECODERS, Counted, WriteOptions, write
 from agent.service.answers import EntryProblem, entry_problems
-from agent.service.dispatch import Request
-from agent.service.services import Services
+from agent.service.dispatch import Context, Request
 
 
 class WriteRequest(Request, kw_only=True):
@@ -31,7 +30,7 @@ class WriteRequest(Request, kw_only=True):
 
 
 async def submit_one(
-    services: Services, request: WriteRequest, board: str, entry: Entry, **fields: str
+    context: Context, request: WriteRequest, board: str, entry: Entry, **fields: str
 ) -> Counted:
     """Submit a single entry, as `submit` does.
 
@@ -39,7 +38,7 @@ async def submit_one(
         fields: the names that the entry's fields have in the request, where they differ.
     """
     try:
-        return await submit(services, request, Group(board, (entry,), (0,)))
+        return await submit(context, request, Group(board, (entry,), (0,)))
     except Refused as error:
         if error.errors:  # they name entries of a batch
             (only,) = error.errors
@@ -49,7 +48,7 @@ async def submit_one(
 
 
 def submit(
-    services: Services, request: WriteRequest, *groups: Group, refused: Sequence[EntryError] = ()
+    context: Context, request: WriteRequest, *groups: Group, refused: Sequence[EntryError] = ()
 ) -> Awaitable[Counted]:
     """Commit entries, atomically within each shard unless the request is `partial`.
 
@@ -63,8 +62,10 @@ def submit(
     ack = request.ack
     if ack not in ("local", "replicated"):
         raise Malformed(f"expected 'local' or 'replicated', got {ack[:20]!r}", field="ack")
-    options = WriteOptions(request.data_format, request.partial, ack != "local")
-    return write(services, groups, options, refused)
+    options = WriteOptions(
+        request.data_format, request.partial, ack != "local", context.caller.name
+    )
+    return write(context.services, groups, options, refused)
 
 
 def listed_problems(

@@ -89,6 +89,7 @@ class CommitQueue:
         now_ms: the agent's clock.
         on_commit: called on the event loop after each batch, before its answers are given.
         readers: of its own, to count large requests on; without, the writer thread counts them.
+        record: called on the writer thread with each durable batch, before it is published.
     """
 
     def __init__(
@@ -97,10 +98,12 @@ class CommitQueue:
         now_ms: Callable[[], int],
         on_commit: Callable[[Commit], None],
         readers: Readers | None = None,
+        record: Callable[[list[Operation], list[Answer]], None] | None = None,
     ) -> None:
         self._committer = committer
         self._now_ms = now_ms
         self._on_commit = on_commit
+        self._record = record
         self._small, self._large, self._internal = _Lane(), _Lane(), _Lane()
         self._turns = deque([self._small, self._large, self._small, self._internal])
         self._readers = readers
@@ -229,6 +232,8 @@ class CommitQueue:
         try:
             while batch := self._handover.get():
                 commit = self._committer.run([item.operation for item in batch], self._now_ms())
+                if self._record is not None:
+                    self._record([item.operation for item in batch], commit.answers)
                 self._loop.call_soon_threadsafe(self._publish, batch, commit)
                 del commit
                 batch = []  # nothing of it is kept until the next one comes

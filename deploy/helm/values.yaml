@@ -61,6 +61,8 @@ backup:
   keep: 14d
   # `latest` or a time: what a pod with an empty volume restores if no other agent responds.
   restore: ""
+  # Also keep an archive of every accepted result there.
+  archive: false
   # A Secret of AWS_* variables, or a service account with access to the bucket.
   secret: ""
   serviceAccount: ""

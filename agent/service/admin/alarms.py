@@ -113,6 +113,7 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
         )
     sentences.update(services.projector.alarms().items())
     sentences |= _of_erasures(services, who) | _of_backups(services, who)
+    sentences |= _of_archive(services, who)
     return sentences | capacity_alarms(services, who) | _of_memory(services.projector.memory, who)
 
 
@@ -141,6 +142,24 @@ def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
             " every shard of the region runs with the same backup settings"
         }
     return {}
+
+
+def _of_archive(services: Services, who: str) -> dict[AlarmName, str]:
+    sentences: dict[AlarmName, str] = {}
+    archiver = services.archiver
+    if archiver.error:
+        sentences["archive"] = f"{who} cannot update its archive of results: {archiver.error}"
+    if problem := archiver.spool.problem:
+        sentences["archive_gap"] = (
+            f"{who} accepts entries without archiving them: {problem}; restore access to"
+            " backup.to, or free disk space"
+        )
+    elif gap := archiver.recent_gap():
+        sentences["archive_gap"] = (
+            f"the archive may lack results of {who} from {rfc3339(gap[0])} to {rfc3339(gap[1])};"
+            " scores are not affected, and 'tallyring archive check' lists all gaps"
+        )
+    return sentences
 
 
 def _of_ring(services: Services) -> dict[AlarmName, str]:

@@ -198,6 +198,8 @@ async def use_moderation(call):
     assert not (await call("reinstate", **CUP, window="all", member=NEAR)).hidden
     assert (await call("erase_member", member="eve")).changed
     assert (await call("show_erasure", member="eve")).erased_at
+    assert (await call("find_erased", batch={"names": ["ann", "eve"]})).erased == ["eve"]
+    assert (await call("show_archive")).agents == [["eu-1"], ["eu-1"]]
 
 
 async def use_finals(call):
@@ -265,7 +267,8 @@ def test_routes_agree_with_their_actions():
     for route in ROUTES:
         if isinstance(route.target, Action):
             action = route.target
-            assert action.writes == (route.method != "GET" and route.scope != "read"), route.path
+            reads = route.method == "GET" or route.scope == "read"
+            assert action.writes != (reads or action is ACTIONS["find_erased"]), route.path
             fields = {each.name: each for each in msgspec.structs.fields(action.request_type)}
             for query in route.query:
                 if query.name != "format":  # selects between two actions

@@ -69,7 +69,11 @@ async def complete(agent: Agent) -> int:
 
 async def leave(agent: Agent) -> None:
     """Have an agent leave its ring, and wait until it has."""
-    leaving = Leaving(agent.peers, Handover(agent.peers, agent.services.supply._calls).lacking)
+    leaving = Leaving(
+        agent.peers,
+        Handover(agent.peers, agent.services.supply._calls).lacking,
+        agent.services.archiver.finish,
+    )
     async with asyncio.TaskGroup() as tasks:
         run = tasks.create_task(leaving.run())
         await leaving.leave()

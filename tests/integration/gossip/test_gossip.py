@@ -415,7 +415,7 @@ async def test_an_agent_leaves_though_one_died_before_it_heard_of_that(
 ) -> None:
     monkeypatch.setattr(peer_connection, "DOWN_S", 1.0)
     async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
-        leaving = Leaving(b.peers, AsyncMock(return_value={}))
+        leaving = Leaving(b.peers, AsyncMock(return_value={}), AsyncMock())
         async with running(tmp_path, "c", [a.url]):
             everybody = (a.queue, b.queue)
             await eventually(lambda: all(len(q.state.ring.active()) == 3 for q in everybody))

@@ -104,7 +104,7 @@ async def play_the_day(regions, url):
         line = line.replace("2026-11-30T14:55:00Z", rfc3339(after[name].scheduled_ms))
         return shlex.split(line)[1:]
 
-    preview, output, command = fences(page("docs/guides/undo-a-bad-deploy.md"))
+    preview, output, command, _ = fences(page("docs/guides/undo-a-bad-deploy.md"))
     async with regions.parted("c"):
         await good_result("a", "ann", 8)
         await good_result("c", "bob", 1)

@@ -1,0 +1,98 @@
+"""Names and encodes the archive's objects.
+
+    _archive/RING/BOARD/HOUR/AGENT.SEQUENCE.K-of-N.RANDOM.jsonl.zst
+
+No ring can be named `_archive`, so listing backups never lists these. An object is named after its
+segment of the spool, so a repeated upload replaces it with the same content.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+import msgspec
+import zstandard
+
+from agent.backups.bucket import Bucket
+from agent.crdt.space import BOARD_NAME
+from agent.entry import Score, rfc3339
+from agent.errors import StoreError
+from agent.shards import shard_of
+
+HOUR_MS = 3_600_000
+_HOUR = re.compile(r"\d{4}-\d\d-\d\dT\d\d")
+_KEY = re.compile(r".+\.(\d+)-of-([1-9]\d*)\.[0-9a-f]{16}\.jsonl\.zst")
+
+
+class Result(msgspec.Struct, gc=False):
+    """One line of an object; docs/reference/files.md describes the fields."""
+
+    accepted_at: str
+    board: str
+    member: str
+    add: Score | None
+    score: Score | None
+    actor: str | None
+    present: bool | None
+    at: str | None
+    key: str | None
+    data: Any
+    groups: dict[str, str | None] | None
+    counted_at: str | None
+    region: str
+    agent: str
+    token: str | None
+
+
+def ring_folder(ring: str) -> str:
+    """The folder with a ring's whole archive."""
+    return f"_archive/{ring}"
+
+
+def object_key(ring: str, board: str, hour_ms: int, agent: str, segment: str) -> str:
+    """The key for a segment's results of one board and hour."""
+    return f"{ring_folder(ring)}/{board}/{rfc3339(hour_ms)[:13]}/{agent}.{segment}.jsonl.zst"
+
+
+def pack(results: Sequence[Result]) -> bytes:
+    """The content of an object."""
+    lines = msgspec.json.Encoder().encode_lines(results)
+    return zstandard.ZstdCompressor(write_checksum=True).compress(lines)
+
+
+def hour_folders(bucket: Bucket, ring: str, board: str) -> Iterator[tuple[int, str]]:
+    """The start and the folder of each hour with results, oldest first."""
+    folder = f"{ring_folder(ring)}/{board}"
+    for name in filter(_HOUR.fullmatch, bucket.folders(folder)):
+        with suppress(ValueError):
+            yield int(datetime.fromisoformat(f"{name}:00Z").timestamp()) * 1_000, f"{folder}/{name}"
+
+
+def may_contain(key: str, member: str) -> bool:
+    """Whether an object is from the shard that had a member at the time."""
+    match = _KEY.fullmatch(key)
+    return match is not None and shard_of(member.encode(), int(match[2])) == int(match[1])
+
+
+def read_member(bucket: Bucket, key: str, member: str) -> list[Result]:
+    """A member's results in one object. Raises StoreError."""
+    name = msgspec.json.encode(member)
+    try:
+        lines = zstandard.decompress(b"".join(bucket.read(key))).splitlines()
+        results = [msgspec.json.decode(line, type=Result) for line in lines if name in line]
+    except (zstandard.ZstdError, ValueError) as error:
+        raise StoreError(f"{bucket.url}: {key} is corrupt: {error}") from None
+    return [result for result in results if result.member == member]
+
+
+def expire(bucket: Bucket, ring: str, before_ms: int) -> None:
+    """Delete the hours that ended by a time, also those of agents that no longer exist."""
+    for board in filter(BOARD_NAME.fullmatch, bucket.folders(ring_folder(ring))):
+        for hour_ms, folder in hour_folders(bucket, ring, board):
+            if hour_ms + HOUR_MS <= before_ms:
+                bucket.delete([*filter(_KEY.fullmatch, bucket.objects(folder))])
+        bucket.delete_unfinished(f"{ring_folder(ring)}/{board}", before_ms)

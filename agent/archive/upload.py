@@ -1,0 +1,125 @@
+"""Uploads sealed segments, or deletes expired objects, in a process of its own.
+
+Unlike a backup it runs at normal priority, because it must keep up with the highest write rate.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from agent.archive.coverage import FORMAT, Coverage, coverage_key, coverage_keys, read_coverage
+from agent.archive.objects import HOUR_MS, Result, expire, object_key, pack
+from agent.archive.spool import Accepted, Sealed, read_segment
+from agent.backups.bucket import Bucket
+from agent.backups.task_process import bucket_at, serve_task
+from agent.entry import Entry, given_time, load_time_ms, rfc3339
+from agent.errors import StoreError
+from agent.store.disk_reserve import missing_bytes
+
+
+class UploadTask(msgspec.Struct, frozen=True, tag=True):
+    """Move segments into the store. The process reports the shard's new `Coverage`."""
+
+    url: str
+    ring: str
+    region: str
+    agent: str
+    shard: int
+    sealed: Sealed
+    has_left: bool
+    free_min_bytes: int
+    local_shards: int
+
+
+class ExpiryTask(msgspec.Struct, frozen=True, tag=True):
+    """Delete a ring's results from before a time."""
+
+    url: str
+    ring: str
+    before_ms: int
+
+
+def upload(bucket: Bucket, task: UploadTask) -> Coverage:
+    """Carry out a task, or raise StoreError or OSError.
+
+    A segment is deleted only after its objects, and then the coverage with its gaps, are stored.
+    """
+    key, sealed = coverage_key(task.ring, task.agent, task.shard), task.sealed
+    stored = read_coverage(bucket, key) if key in coverage_keys(bucket, task.ring) else None
+    coverage = stored or Coverage(FORMAT, task.agent, task.shard)
+    coverage.has_left = False
+    uploaded, is_intact = list[Path](), True
+
+    def save() -> None:
+        if coverage.run is not None:
+            bucket.write(key, msgspec.json.encode(coverage))
+        while uploaded:
+            uploaded.pop(0).unlink()
+
+    for path in map(Path, sealed.segments):
+        results = defaultdict[tuple[str, int], list[Result]](list)
+        for record in read_segment(path):
+            if record is not None:
+                coverage.extend(record.run, record.accepted_ms, is_intact=is_intact)
+                hour_ms = record.accepted_ms - record.accepted_ms % HOUR_MS
+                for request in record.requests:
+                    results[request.board, hour_ms] += _results(task, request, record.accepted_ms)
+            is_intact = record is not None
+        for (board, hour_ms), lines in results.items():
+            content = pack(lines)
+            _require_room(bucket, task, path.parent, len(content))
+            bucket.write(object_key(task.ring, board, hour_ms, task.agent, path.stem), content)
+        uploaded.append(path)
+        if is_intact:  # otherwise the end of its gap is not known yet
+            save()
+    if sealed.run is not None:
+        coverage.extend(sealed.run, sealed.at_ms, is_intact=is_intact)
+        coverage.has_left = task.has_left
+    save()
+    return coverage
+
+
+def _results(task: UploadTask, request: Accepted, accepted_ms: int) -> Iterator[Result]:
+    accepted_at = rfc3339(accepted_ms)
+    for position, fields in enumerate(request.entries):
+        fields.pop("board", None)
+        entry, counted_ms = Entry(**fields), request.counted_ms.get(position)
+        yield Result(
+            accepted_at=accepted_at,
+            board=request.board,
+            member=entry.member,
+            add=entry.add,
+            score=entry.score,
+            actor=entry.actor,
+            present=entry.present,
+            at=None if given_time(entry) is None else rfc3339(load_time_ms(entry, accepted_ms)),
+            key=entry.key,
+            data=entry.data,
+            groups=entry.groups,
+            counted_at=None if counted_ms is None else rfc3339(counted_ms),
+            region=task.region,
+            agent=task.agent,
+            token=request.token,
+        )
+
+
+def _require_room(bucket: Bucket, task: UploadTask, spool: Path, size_bytes: int) -> None:
+    shares_disk = bucket.folder is not None and bucket.folder.stat().st_dev == spool.stat().st_dev
+    if shares_disk and missing_bytes(spool, task.free_min_bytes, task.local_shards, size_bytes):
+        raise StoreError(f"{bucket.url}: the archive would use the data disk's reserve")
+
+
+def _run(task: UploadTask | ExpiryTask, report: Callable[[Coverage], None]) -> None:
+    if isinstance(task, UploadTask):
+        report(upload(bucket_at(task.url), task))
+    else:
+        expire(bucket_at(task.url), task.ring, task.before_ms)
+
+
+if __name__ == "__main__":
+    sys.exit(serve_task(UploadTask | ExpiryTask, _run))

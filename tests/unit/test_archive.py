@@ -1,0 +1,256 @@
+"""The archive's spool, upload, search and expiry, on a folder."""
+
+import errno
+import json
+import random
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import zstandard
+
+from agent import shards
+from agent.archive import coverage, spool
+from agent.archive.objects import HOUR_MS, expire
+from agent.archive.search import Search
+from agent.archive.spool import Accepted, Spool
+from agent.archive.upload import UploadTask, upload
+from agent.backups.catalog import ring_objects
+from agent.backups.task_process import bucket_at
+from agent.config import parse
+from agent.entry import Entry
+from agent.errors import ConfigError, StoreError
+
+NOON_MS = 1_796_040_000_000  # 2026-11-30T12:00:00Z
+
+
+def configured(folder, archive, to="store", count=1):
+    ring = {"name": "r", "secret_file": "secret", "shards": count}
+    agent = {"region": "eu", "data_dir": "data"}
+    document = {"agent": agent, "ring": ring, "backup": {"to": to}, "archive": archive}
+    return parse(document, folder, {})
+
+
+class Shard:
+    """A spool whose clock advances by 10 ms per step. An entry's score is its time since noon."""
+
+    def __init__(self, folder):
+        self.folder, self.ms, self.spool = folder, 0, None
+        self.bucket = bucket_at(str(folder / "store"))
+        self.restart()
+
+    def restart(self, count=1, **settings):
+        if self.spool:
+            self.spool.seal()
+            self.ms += 10
+        config = configured(self.folder, {"enabled": True} | settings, count=count)
+        self.spool = Spool(shards.config_of(config, 0), 1, lambda: NOON_MS + self.ms)
+
+    def write(self, member="ann", **fields):
+        self.ms += 10
+        self.spool.append([Accepted("b", "t", [Entry(member, **{"score": self.ms} | fields)], {})])
+        return self.ms
+
+    def upload(self, has_left=False):
+        self.ms += 10
+        upload(self.bucket, UploadTask("", "r", "eu", "eu", 0, self.spool.seal(), has_left, 0, 1))
+        self.spool.resume()
+
+    def search(self, from_ms=0, to_ms=None):
+        return Search([self.bucket], "r", NOON_MS + from_ms, NOON_MS + (to_ms or self.ms - 1))
+
+    def scores(self, member="ann", **period):
+        return [each.score for each in self.search(**period).results("b", member)]
+
+    def gaps(self, writers=(("eu", 0),), **period):
+        gaps = self.search(**period).gaps(writers)
+        return [(gap.from_ms - NOON_MS, gap.to_ms - NOON_MS, gap.reason) for gap in gaps]
+
+
+@pytest.fixture
+def shard(tmp_path):
+    shard = Shard(tmp_path)
+    yield shard
+    shard.spool.seal()
+
+
+def test_the_formats_of_the_spool_and_the_store_are_frozen(shard):
+    folder = shard.folder / "data/archive/0"
+    (folder / "run").write_text('[1796040000000,"ab"]')
+    (folder / "0000000007.0-of-1.0123456789abcdef.spool1").write_text(
+        '3746bfd1 [[1796040000000,"ab"],1796040000005,[["b","t",[{"member":"ann","add":2,'
+        '"at":"2026-11-30T12:59:00+01:00","key":"k","board":"b"}],{"0":1796040000001}]]]\n'
+    )
+    shard.restart()
+    shard.upload()
+    ring = shard.folder / "store/_archive/r"
+    stored = ring / "b/2026-11-30T12/eu.0000000007.0-of-1.0123456789abcdef.jsonl.zst"
+    assert zstandard.decompress(stored.read_bytes()) == (
+        b'{"accepted_at":"2026-11-30T12:00:00.005Z","board":"b","member":"ann","add":2,'
+        b'"score":null,"actor":null,"present":null,"at":"2026-11-30T11:59:00.000Z","key":"k",'
+        b'"data":null,"groups":null,"counted_at":"2026-11-30T12:00:00.001Z","region":"eu",'
+        b'"agent":"eu","token":"t"}\n'
+    )
+    assert json.loads((ring / "_coverage/eu.0.json").read_text()) == {
+        "format": 1,
+        "agent": "eu",
+        "shard": 0,
+        "run": [NOON_MS, "ab"],
+        "since_ms": NOON_MS,
+        "until_ms": NOON_MS + 20,
+        "gaps": [],
+        "has_left": False,
+    }
+    assert ring_objects(shard.bucket, None) == {}
+
+
+def test_only_identical_keyed_entries_are_listed_once(shard):
+    for score, key in ((5, "k"), (5.0, "k"), (6, "k"), (5, "other"), (7, None), (7, None)):
+        shard.write(score=score, key=key)
+    shard.write("bob", key="ann", data={"member": "ann"})
+    shard.upload()
+    assert shard.scores() == [5, 6, 5, 7, 7]
+
+
+@pytest.mark.parametrize("name", ['a"b\\', "two\nlines\r", "\u2028é😀", "\x1b[2J\x1c"])
+def test_any_name_is_found(shard, name):
+    score = shard.write(name)
+    shard.upload()
+    assert shard.scores(name) == [score]
+
+
+def test_a_split_keeps_the_spool_of_all_members(shard):
+    scores = {name: shard.write(name) for name in "abcdefgh"}
+    shard.restart(count=4)
+    shard.upload()
+    assert {name: shard.scores(name) for name in scores} == {n: [s] for n, s in scores.items()}
+    assert shard.gaps() == []
+
+
+def test_an_interrupted_append_leaves_no_gap(shard):
+    first, _ = shard.write(), shard.write()
+    (segment,) = map(Path, shard.spool.seal().segments)
+    segment.write_bytes(segment.read_bytes()[:-9])
+    shard.restart()
+    last = shard.write()
+    shard.upload()
+    assert (shard.scores(), shard.gaps()) == ([first, last], [])
+
+
+def test_a_full_spool_records_a_gap_also_across_a_restart(shard):
+    shard.restart(spool_bytes_max=1)
+    kept, _ = shard.write(), shard.write()
+    assert "archive.spool_bytes_max" in shard.spool.problem
+    shard.restart()
+    resumed, last = shard.ms, shard.write()
+    shard.upload()
+    assert (shard.scores(), shard.gaps()) == ([kept, last], [(kept, resumed, "lost")])
+    assert shard.gaps(from_ms=last) == []
+
+
+def test_the_spool_leaves_the_disk_reserve(shard, monkeypatch):
+    monkeypatch.setattr(spool, "missing_bytes", lambda *_: 1)
+    shard.write()
+    shard.upload()
+    assert "reserve" in shard.spool.problem
+    assert (shard.scores(), shard.gaps()) == ([], [(0, 19, "not_archived")])
+
+
+def test_time_without_an_upload_is_unknown_unless_the_agent_left(shard):
+    shard.upload()
+    assert shard.gaps(from_ms=-5, to_ms=50) == [(-5, 0, "not_archived"), (10, 50, "not_uploaded")]
+    assert shard.gaps([("eu", 0), ("eu", 1)]) == [(0, 9, "not_archived")]
+    assert shard.gaps([], to_ms=50) == [(10, 50, "not_uploaded")]
+    shard.upload(has_left=True)
+    assert shard.gaps([], to_ms=50) == []
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed):
+    rng, written, loses = random.Random(seed), [], seed % 2
+    monkeypatch.setattr(spool, "SEGMENT_BYTES", 200)
+    monkeypatch.setattr(coverage, "GAPS_MAX", 4)
+
+    def interrupted_upload():
+        def write(key, content, real=shard.bucket.write):
+            if rng.random() < 0.8:
+                real(key, content)
+                if rng.random() < 0.8:
+                    return
+            raise StoreError("no response")
+
+        with monkeypatch.context() as patch, suppress(StoreError):
+            patch.setattr(shard.bucket, "write", write)
+            shard.upload()
+
+    def corrupt():
+        for path in map(Path, shard.spool.seal().segments[-1:]):
+            if content := bytearray(path.read_bytes()):
+                content[rng.randrange(len(content))] ^= 1
+                path.write_bytes(content)
+
+    def lose_disk():
+        for path in (shard.folder / "data/archive/0").iterdir():
+            path.unlink()
+        shard.restart()
+
+    def full_disk():
+        def fail(*_):
+            raise OSError(errno.ENOSPC, "full")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(spool.os, "write", fail)
+            written.append(shard.write())
+
+    steps = [lambda: None, shard.restart, interrupted_upload] * 4
+    if loses:
+        steps += [corrupt, lose_disk, full_disk, lambda: shard.restart(enabled=False)]
+    for _ in range(40):
+        written.append(shard.write())
+        rng.choice(steps)()
+    shard.restart()
+    shard.upload()
+    assert Counter(shard.scores()) <= Counter(written)
+    missing, gaps = set(written) - set(shard.scores()), shard.gaps()
+    assert bool(missing) == bool(gaps) == loses
+    assert all(any(first <= ms <= last for first, last, _ in gaps) for ms in missing)
+
+
+def test_an_hour_expires_once_all_of_it_is_too_old(shard):
+    old = shard.write()
+    shard.ms += HOUR_MS
+    new = shard.write()
+    shard.upload()
+    assert (shard.scores(to_ms=old), shard.scores(from_ms=old + 1)) == ([old], [new])
+    foreign = shard.folder / "store/_archive/r/b/2026-11-30T12/notes.txt"
+    foreign.touch()
+    expire(shard.bucket, "r", NOON_MS + HOUR_MS - 1)
+    assert shard.scores() == [old, new]
+    expire(shard.bucket, "r", NOON_MS + HOUR_MS)
+    assert (shard.scores(), foreign.exists()) == ([new], True)
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 40, -1])
+def test_a_truncated_object_is_an_error(shard, kept_bytes):
+    shard.write()
+    shard.upload()
+    (path,) = shard.folder.rglob("*.zst")
+    path.write_bytes(path.read_bytes()[:kept_bytes])
+    with pytest.raises(StoreError, match=path.name):
+        shard.scores()
+
+
+@pytest.mark.parametrize(
+    ("settings", "field"),
+    [
+        ({"enabled": True}, "backup.to"),
+        ({"keep": "90"}, "archive.keep"),
+        ({"every": "0s"}, "archive.every"),
+        ({"spool_bytes_max": 0}, "archive.spool_bytes_max"),
+    ],
+)
+def test_an_invalid_setting_is_named(tmp_path, settings, field):
+    with pytest.raises(ConfigError) as raised:
+        configured(tmp_path, settings, to="")
+    assert raised.value.field == field
