@@ -153,6 +153,7 @@ class ApiSection:
     after_wait_s: float = 2.0
     shard_read_s: float = 1.0
     cache_top_pages: bool = True
+    player_reads_per_s: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,7 +413,7 @@ def _check_positive(config: Config) -> None:
             value = getattr(section, setting.name)
             if type(value) not in (int, float) or setting.name == "port":
                 continue
-            if setting.name == "late_ms_max" and value == 0:
+            if setting.name in ("late_ms_max", "player_reads_per_s") and value == 0:
                 continue
             if not 0 < value < inf:  # neither does "not a number" pass
                 raise ConfigError(

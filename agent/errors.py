@@ -217,7 +217,7 @@ class OutOfRange(Refused):
 
 
 class RateLimited(Refused):
-    """429: too many entries of one member; the limit is named."""
+    """429: too many entries of one member, or reads of one player; the limit is named."""
 
     status = 429
     title = "Rate limit exceeded"

@@ -6,6 +6,7 @@ from agent.api.http.auth import Auth
 from agent.api.http.shares import Shares
 from agent.api.live_channels import Live
 from agent.api.page_cache import TopPages
+from agent.api.player_reads import PlayerReads
 from agent.limits import BODIES_BYTES_MAX, EXPORTS_MAX, PEER_BODIES_BYTES_MAX
 from agent.service.services import RankServices
 
@@ -23,6 +24,7 @@ class Frontend:
         self.auth = Auth(services.tokens, secrets, config.agent.region, config.ring.name)
         self.top = TopPages(services.overload)
         self.live = Live(services.overload, services.ranks.sets.watermarks, services.shards.count)
+        self.player_reads = PlayerReads(config.api.player_reads_per_s)
         self.bodies = Shares("buffered request bytes", BODIES_BYTES_MAX)
         self.peer_bodies = Shares("buffered peer message bytes", PEER_BODIES_BYTES_MAX)
         self.exports = Shares("exports", EXPORTS_MAX)

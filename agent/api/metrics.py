@@ -39,6 +39,7 @@ class ServerSources:
         self.services = frontend.services
         self.counts = frontend.services.counts
         self.live = frontend.live
+        self.player_reads = frontend.player_reads
 
 
 class Sources(ServerSources):
@@ -143,6 +144,8 @@ SERVER_METRICS: tuple[Metric[ServerSources], ...] = (
     counter("requests", "HTTP requests.", _requests, "route", "status"),
     gauge("late_seconds", "Minimum request queueing delay.",
         lambda of: of.services.overload.late_s),
+    counter("player_reads_limited", "Reads over api.player_reads_per_s.",
+        lambda of: of.player_reads.rejected),
     gauge("live_listeners", "Open live streams.", lambda of: of.live.streams.held),
     gauge("live_tops", "Distinct top-N pages being streamed.", lambda of: of.live.tops.held),
     counter("live_events", "Top-N pages sent to live streams.", lambda of: of.live.sent),

@@ -24,7 +24,7 @@ from agent.api.call import Call
 from agent.api.frontend import Frontend
 from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
-from agent.api.http.headers import Cors
+from agent.api.http.headers import PLAYER_HEADER, Cors
 from agent.api.http.problem import problem_response
 from agent.api.http.response import AnyResponse, Response
 from agent.api.http.route import RESPONSE_TYPES, Route
@@ -192,11 +192,14 @@ def _caller(
     values: Mapping[str, str],
     query: str,
 ) -> Token:
-    """Authorize a request: by a token in its URL or header, or because it is for a public page."""
+    """Authorize a request: by a token in its URL or header, or because it is for a public page.
+
+    Only a backend can name a player: anyone else could use up another player's reads.
+    """
     if route.url_caller is not None and frontend.auth.by_url(request, query):
         return route.url_caller(frontend.services, values, query)
     try:
-        return route.caller(frontend.auth, request, values)
+        caller = route.caller(frontend.auth, request, values)
     except (Unauthorized, Forbidden):
         if route.is_public is None or hdrs.AUTHORIZATION in request.headers:
             raise
@@ -204,6 +207,9 @@ def _caller(
         if not route.is_public(frontend.services, route, values, query):
             raise
         return PUBLIC
+    if frontend.player_reads.per_s and route.scope == "read" and PLAYER_HEADER in request.headers:
+        frontend.player_reads.take(caller.name, request.headers[PLAYER_HEADER])
+    return caller
 
 
 def _error_response(request: web.BaseRequest, route: Route | None, error: Exception) -> Response:

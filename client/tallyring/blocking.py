@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from copy import copy
 from functools import wraps
 from threading import Lock, Thread
 from types import TracebackType
@@ -90,6 +91,7 @@ class Blocking(Generic[Wrapped_co]):
         self._loop: asyncio.AbstractEventLoop
         self._thread: Thread | None = None
         self._process = 0
+        self._owner: Blocking[Wrapped_co] | None = None  # of a view, which has no thread
 
     def close(self) -> None:
         """Close the connections. A Client first flushes for at most `timeout_s`."""
@@ -113,7 +115,10 @@ class Blocking(Generic[Wrapped_co]):
         self.close()
 
     def _started(self) -> None:
-        if self._thread is None:
+        if self._owner is not None:
+            self._owner._started()
+            self._loop, self._process = self._owner._loop, self._owner._process
+        elif self._thread is None:
             with self._lock:  # `close` holds it, too, while `on_refused` may still call methods
                 if self._thread is None:
                     self._start()
@@ -149,6 +154,12 @@ class Client(Blocking[AsyncClient]):
     @_made_like(AsyncClient)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(AsyncClient(*args, **kwargs))
+
+    def for_player(self, player: str) -> Self:
+        """A view of this client whose reads count toward a player's limit; see AsyncClient."""
+        view = copy(self)
+        view._owner, view._thread, view._client = self, None, self._client.for_player(player)
+        return view
 
     add = waits(AsyncClient.add)
     score = waits(AsyncClient.score)

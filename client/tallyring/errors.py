@@ -195,7 +195,7 @@ class WindowClosed(Refused):
 
 
 class RateLimited(Unavailable):
-    """The board's per-member rate limit was exceeded."""
+    """The board's per-member rate limit, or a player's read limit, was exceeded."""
 
 
 class Removed(Unavailable):

@@ -7,6 +7,7 @@ import json
 import ssl
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
+from copy import copy
 from math import inf
 from time import monotonic
 from types import MappingProxyType
@@ -19,6 +20,7 @@ from tallyring.answers import Written
 from tallyring.batch_reads import region_failure
 from tallyring.errors import (
     NotRanked,
+    RateLimited,
     Refused,
     TallyringError,
     TooStale,
@@ -38,6 +40,7 @@ REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits
 IDLE_MAX = 100  # connections that are kept open for later calls
 SILENCE_S = 40.0  # of a live stream, which says something every 15 s
 STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
+JSON_BODY = {"Content-Type": "application/json"}
 
 Query = Mapping[str, str | int | None]
 
@@ -59,6 +62,7 @@ class Transport:
             raise ValueError("at least one agent URL is required")
         self._regions = [Region(url.rstrip("/")) for url in urls]
         self._timeout_s = timeout_s
+        self._player_header: dict[str, str] = {}
         self._http = httpx2.AsyncClient(
             headers={"Authorization": f"Bearer {token}"} if token else None,
             timeout=httpx2.Timeout(ANSWER_S, connect=CONNECT_S),
@@ -66,6 +70,12 @@ class Transport:
             limits=httpx2.Limits(max_connections=None, max_keepalive_connections=IDLE_MAX),
             verify=tls or True,
         )
+
+    def for_player(self, player: str) -> Transport:
+        """A transport with the same connections and regions, whose requests name a player."""
+        transport = copy(self)
+        transport._player_header = {"Tallyring-Player": quote(player, errors="surrogatepass")}
+        return transport
 
     async def request(
         self,
@@ -127,7 +137,9 @@ class Transport:
             try:
                 including = {**query, "after": position}
                 return await self.answer(call, method, path, body, including), True
-            except (Unreachable, Unavailable):
+            except (Unreachable, Unavailable) as error:
+                if self._is_players_limit(error):
+                    raise
                 call.deadline = ends
                 call.begin_again(monotonic())
         if not ranks:
@@ -163,7 +175,7 @@ class Transport:
                         region.url + path,
                         content=content,
                         params=_given(query),
-                        headers=None if content is None else {"Content-Type": "application/json"},
+                        headers=self._player_header | ({} if content is None else JSON_BODY),
                         timeout=httpx2.Timeout(answer_s, connect=CONNECT_S),
                     )
                 if response.is_success:
@@ -180,6 +192,12 @@ class Transport:
             except (httpx2.RequestError, ValueError) as broken:  # also a page where JSON should be
                 error = _unreachable(region, broken)
             call.failed(region, error, monotonic())
+            if self._is_players_limit(error):
+                raise error
+
+    def _is_players_limit(self, error: TallyringError) -> bool:
+        """Retrying would keep a flooding player's requests waiting in the backend."""
+        return bool(self._player_header) and isinstance(error, RateLimited)
 
     async def stream(
         self, path: str, query: Query, after: Written | str | None, wait_s: float
@@ -204,7 +222,7 @@ class Transport:
                     opening = self._http.sse(
                         region.url + path,
                         params=_given({**query, "after": including}),
-                        headers={"Last-Event-ID": newest} if newest else None,
+                        headers=self._player_header | ({"Last-Event-ID": newest} if newest else {}),
                         timeout=httpx2.Timeout(SILENCE_S, connect=CONNECT_S),
                     )
                     waits_s = None if including is None else call.share_s(left_s, monotonic())

@@ -22,6 +22,7 @@ REQUEST_HEADERS = (
     "Last-Event-ID",
     hdrs.X_REQUEST_ID,
 )
+PLAYER_HEADER = "Tallyring-Player"  # readers do not forward it, so that a read counts once
 EXPOSED_HEADERS = ("Allow", "ETag", "Retry-After", "WWW-Authenticate", hdrs.X_REQUEST_ID)
 PREFLIGHT_S = 600  # for which a browser remembers a preflight
 
@@ -68,7 +69,7 @@ class Cors:
             status=204,
             headers={
                 hdrs.ACCESS_CONTROL_ALLOW_METHODS: error.allow,
-                hdrs.ACCESS_CONTROL_ALLOW_HEADERS: ", ".join(REQUEST_HEADERS),
+                hdrs.ACCESS_CONTROL_ALLOW_HEADERS: ", ".join((*REQUEST_HEADERS, PLAYER_HEADER)),
                 hdrs.ACCESS_CONTROL_MAX_AGE: str(PREFLIGHT_S),
             },
         )

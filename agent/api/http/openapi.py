@@ -42,6 +42,8 @@ def codes_of(route: Route) -> list[str]:
     codes = ["internal", "malformed", *route.codes]
     if route.scope is not None:
         codes += ["unauthorized", "forbidden"]
+    if route.scope == "read":
+        codes += ["rate_limited"]
     if route.bodies:
         codes += ["too_large", "unsupported_media"]
     if route.method != "GET" and route.scope is not None:
@@ -67,7 +69,8 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
             "description": "Multi-region counters and leaderboards. A write is acknowledged once"
             " it is durable in the local region and is replicated asynchronously. In responses,"
             " `as_of` maps each region to the time up to which its writes are included, and"
-            " `max_lag_ms` is the largest lag among them (null if unknown).",
+            " `max_lag_ms` is the largest lag among them (null if unknown). Any read may name"
+            " a player in the header `Tallyring-Player`, whose read limit then applies.",
         },
         "servers": [{"url": "/", "description": "Any agent of the ring."}],
         "tags": [tag._asdict() for tag in dict.fromkeys(route.tag for route in routes)],

@@ -7,6 +7,7 @@ import os
 import ssl
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import suppress
+from copy import copy
 from math import inf
 from pathlib import Path
 from types import MappingProxyType, TracebackType
@@ -56,6 +57,17 @@ class BaseClient:
         self._delivery: Delivery | None = None
         self._running: asyncio.Task[None] | None = None
         self._is_closed = False
+        self._owner: Self | None = None  # of a view
+
+    def for_player(self, player: str) -> Self:
+        """A view of this client whose reads count toward a player's limit.
+
+        A read over the limit raises RateLimited at once. The view shares this client's connections
+        and outbox, and closing it has no effect.
+        """
+        view = copy(self)
+        view._owner, view._transport = self._owner or self, self._transport.for_player(player)
+        return view
 
     async def request(
         self,
@@ -92,6 +104,8 @@ class BaseClient:
 
         Unsent entries stay in the outbox file. Without one, they are passed to `on_refused`.
         """
+        if self._owner is not None:
+            return
         try:
             if self._delivery is not None:
                 with suppress(TimeoutError, TallyringError):
@@ -119,6 +133,8 @@ class BaseClient:
 
     def _started(self) -> Delivery:
         """The delivery, which begins with the first use: an earlier process may have left work."""
+        if self._owner is not None:
+            return self._owner._started()
         if self._is_closed:
             raise TallyringError("this client is closed")
         if self._delivery is None or self._running is None:

@@ -95,11 +95,12 @@ class CorrectionMethods(BaseClient):
 
     def _correction_id(self, at: datetime | int | None, key: str | None) -> dict[str, str | int]:
         """Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`."""
-        self._correction_us = max(self._correction_us + 1, time.time_ns() // 1000)
+        client = self._owner or self
+        client._correction_us = max(client._correction_us + 1, time.time_ns() // 1000)
         now_ms = round(self._clock() * 1000) if self._clock else time.time_ns() // 1_000_000
         return {
             "at": now_ms if at is None else unix_ms(at),
-            "key": f"{self._correction_us}-{secrets.token_hex(8)}" if key is None else key,
+            "key": f"{client._correction_us}-{secrets.token_hex(8)}" if key is None else key,
         }
 
     async def _correct(

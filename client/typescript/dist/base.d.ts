@@ -1,4 +1,4 @@
-// Made by `make typescript` from c7afd23bbceb5ef1
+// Made by `make typescript` from 0a3bf4cc8e3ee799
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
@@ -22,11 +22,17 @@ export type Settings = {
 };
 /** The part of `Client` that knows no route. */
 export declare class BaseClient {
-    #private;
+    private readonly timeoutMs;
+    private readonly delivery;
     protected readonly transport: Transport;
     protected readonly sender: Sender;
     protected readonly hasOutbox: boolean;
     constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused, fetch }?: Settings);
+    /**
+     * A view of this client whose reads count toward a player's limit. A read over the limit throws
+     * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+     */
+    forPlayer(player: string): this;
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.

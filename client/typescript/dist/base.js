@@ -1,4 +1,4 @@
-// Made by `make typescript` from c7afd23bbceb5ef1
+// Made by `make typescript` from 0a3bf4cc8e3ee799
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, MemoryOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -7,8 +7,8 @@ import { Transport } from "./transport.js";
 export const PAGE = 1_000;
 /** The part of `Client` that knows no route. */
 export class BaseClient {
-    #timeoutMs;
-    #delivery;
+    timeoutMs;
+    delivery;
     transport;
     sender;
     hasOutbox;
@@ -16,12 +16,21 @@ export class BaseClient {
         const settings = { token, timeoutMs, afterMs, fetch };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
         this.sender = new Sender(this.transport);
-        this.#timeoutMs = timeoutMs;
+        this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = (entries) => this.sender.sendQueued(entries);
-        this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+        this.delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
         if (outbox)
-            void this.#delivery.start(); // an earlier process may have left entries
+            void this.delivery.start(); // an earlier process may have left entries
+    }
+    /**
+     * A view of this client whose reads count toward a player's limit. A read over the limit throws
+     * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+     */
+    forPlayer(player) {
+        // A view inherits from this object, so the client's classes cannot have `#` members.
+        const own = { transport: this.transport.forPlayer(player), close: async () => { } };
+        return Object.assign(Object.create(this), own);
     }
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
@@ -32,21 +41,21 @@ export class BaseClient {
     }
     /** Wait until all tallied and queued entries have been sent. */
     flush(timeoutMs = Infinity) {
-        return this.#delivery.flush(timeoutMs);
+        return this.delivery.flush(timeoutMs);
     }
     /**
      * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
      * are passed to `onRefused`.
      */
     async close() {
-        await this.flush(this.#timeoutMs).catch(() => { });
-        await this.#delivery.close(this.hasOutbox);
+        await this.flush(this.timeoutMs).catch(() => { });
+        await this.delivery.close(this.hasOutbox);
     }
     /** The delivery, until it is closed. */
     started() {
-        if (this.#delivery.closed)
+        if (this.delivery.closed)
             throw new TallyringError("this client is closed");
-        return this.#delivery;
+        return this.delivery;
     }
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     async requestWithRegion(method, where, options) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from f814a4f6bf087f83
+// Made by `make typescript` from 28ea0fe78f65f75b
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import type { Schemas, Score, Scored } from "./types.js";
@@ -18,7 +18,7 @@ export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
     region: string;
 };
 export declare class CorrectionMethods extends LeagueMethods {
-    #private;
+    private readonly lastCorrection;
     /** Remove a member's score from one window, or by default from all open windows. */
     removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
@@ -39,4 +39,7 @@ export declare class CorrectionMethods extends LeagueMethods {
     importResults(board: string, rows: Rows<Schemas["ImportedResult"]>, { dryRun }?: {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
+    /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
+    private identified;
+    private importer;
 }

@@ -1,19 +1,19 @@
-// Made by `make typescript` from f814a4f6bf087f83
+// Made by `make typescript` from 28ea0fe78f65f75b
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
 export class CorrectionMethods extends LeagueMethods {
-    #correctionUs = 0;
+    lastCorrection = { us: 0 };
     /** Remove a member's score from one window, or by default from all open windows. */
     async removeScore(board, member, options = {}) {
         const where = path("boards", board, "entries", member);
-        return this.requestWithRegion("DELETE", where, { query: this.#identified(options) });
+        return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
     }
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
     async setScore(board, member, score, options) {
-        const { window, ...fields } = this.#identified(options);
+        const { window, ...fields } = this.identified(options);
         const where = path("boards", board, "entries", member);
         return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
     }
@@ -26,19 +26,19 @@ export class CorrectionMethods extends LeagueMethods {
      * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
      */
     async importScores(board, rows, { window = "all", dryRun = false } = {}) {
-        return importRows(this.#importer(board, "scores", dryRun), rows, window);
+        return importRows(this.importer(board, "scores", dryRun), rows, window);
     }
     /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
     async importResults(board, rows, { dryRun = false } = {}) {
-        return importRows(this.#importer(board, "results", dryRun), rows, null);
+        return importRows(this.importer(board, "results", dryRun), rows, null);
     }
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-    #identified(options) {
-        this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
-        const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+    identified(options) {
+        this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
+        const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
         return { ...options, at: options.at ?? Date.now(), key };
     }
-    #importer(board, kind, dryRun) {
+    importer(board, kind, dryRun) {
         const where = path("boards", board, "import", kind);
         return (entries, window) => this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });
     }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 950faeaf45105104
+// Made by `make typescript` from cc1fae48ac4d30d9
 import { type Fetch } from "./http.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";
@@ -15,7 +15,7 @@ export type Options = {
 export declare const MAY_CHANGE: string[];
 export declare const READS_PATH = "/v1/ranks";
 type Settings = {
-    token: string | undefined;
+    token?: string | undefined;
     timeoutMs: number;
     afterMs: number;
     fetch: Fetch | undefined;
@@ -24,6 +24,8 @@ type Settings = {
 export declare class Transport {
     #private;
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
+    /** A transport with the same regions, whose requests name a player. */
+    forPlayer(player: string): Transport;
     /** The attempts of a call that begins now. */
     call({ timeoutMs, repeatable, waitMaxMs }?: Options): Call;
     /** Try until there is an answer; returns its JSON. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 950faeaf45105104
+// Made by `make typescript` from cc1fae48ac4d30d9
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -10,6 +10,7 @@ const STALE_MS = 15_000; // between two looks at a region that had no ranks for 
 /** Refusals that the write of `after` may change, once it arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
+const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export class Transport {
@@ -29,6 +30,19 @@ export class Transport {
         this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
         this.#afterMs = afterMs;
         this.#checkOpen = checkOpen;
+    }
+    /** A transport with the same regions, whose requests name a player. */
+    forPlayer(player) {
+        const urls = this.#regions.map((region) => region.url);
+        const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
+        const transport = new Transport(urls, settings, this.#checkOpen);
+        transport.#regions = this.#regions;
+        transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(player) };
+        return transport;
+    }
+    /** Retrying would keep a flooding player's requests waiting in the backend. */
+    #isPlayersLimit(error) {
+        return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
     }
     /** The attempts of a call that begins now. */
     call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs } = {}) {
@@ -74,6 +88,8 @@ export class Transport {
                 }
             }
             call.failed(region, failure, timedOut);
+            if (this.#isPlayersLimit(failure))
+                throw failure;
         }
     }
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
@@ -90,7 +106,7 @@ export class Transport {
                 return { ...answer, includes_after: true };
             }
             catch (error) {
-                if (!passes(error))
+                if (!passes(error) || this.#isPlayersLimit(error))
                     throw error;
                 call.endsAt = endsAt;
                 call.beginAgain();

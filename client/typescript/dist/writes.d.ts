@@ -1,4 +1,4 @@
-// Made by `make typescript` from cf382601c566d1c7
+// Made by `make typescript` from b70a145aadfe7ba0
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
@@ -11,7 +11,6 @@ export type Writing = {
 };
 type Timed = Writing & Pick<Entry, "at">;
 export declare class WriteMethods extends BaseClient {
-    #private;
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
     add<S = number>(board: string, member: string, amount?: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
@@ -35,6 +34,7 @@ export declare class WriteMethods extends BaseClient {
      * together, unless they are queued. Retry a failed write with `write(error.entries)`.
      */
     write<S = number>(entries: Entry[], options?: Writing): Promise<WrittenEntries<S>>;
+    private sendOrQueue;
     /** Queue entries in the outbox. They are sent in batches in the background. */
     sendLater(...entries: Entry[]): Promise<void>;
     /** Aggregates frequent increments in memory and sends them once per second. */

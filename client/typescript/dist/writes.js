@@ -1,4 +1,4 @@
-// Made by `make typescript` from cf382601c566d1c7
+// Made by `make typescript` from b70a145aadfe7ba0
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -35,7 +35,7 @@ export class WriteMethods extends BaseClient {
         if (!write.pending.length)
             throw new TypeError("at least one entry is required");
         try {
-            await this.#sendOrQueue(write, ack);
+            await this.sendOrQueue(write, ack);
         }
         catch (error) {
             const entries = write.pending;
@@ -46,7 +46,7 @@ export class WriteMethods extends BaseClient {
         const result = write.result();
         return Array.isArray(given) ? result : result.entries[0];
     }
-    async #sendOrQueue(write, ack) {
+    async sendOrQueue(write, ack) {
         if (!this.hasOutbox)
             return this.sender.send(write, Infinity, ack);
         const delivery = this.started(); // an earlier process may have left work

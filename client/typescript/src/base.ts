@@ -25,8 +25,8 @@ export type Settings = {
 
 /** The part of `Client` that knows no route. */
 export class BaseClient {
-  readonly #timeoutMs: number;
-  readonly #delivery: Delivery;
+  private readonly timeoutMs: number;
+  private readonly delivery: Delivery;
   protected readonly transport: Transport;
   protected readonly sender: Sender;
   protected readonly hasOutbox: boolean;
@@ -38,11 +38,21 @@ export class BaseClient {
     const settings = { token, timeoutMs, afterMs, fetch };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
     this.sender = new Sender(this.transport);
-    this.#timeoutMs = timeoutMs;
+    this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = (entries: Entry[]) => this.sender.sendQueued(entries);
-    this.#delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
-    if (outbox) void this.#delivery.start(); // an earlier process may have left entries
+    this.delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+    if (outbox) void this.delivery.start(); // an earlier process may have left entries
+  }
+
+  /**
+   * A view of this client whose reads count toward a player's limit. A read over the limit throws
+   * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+   */
+  forPlayer(player: string): this {
+    // A view inherits from this object, so the client's classes cannot have `#` members.
+    const own = { transport: this.transport.forPlayer(player), close: async () => {} };
+    return Object.assign(Object.create(this), own);
   }
 
   /**
@@ -55,7 +65,7 @@ export class BaseClient {
 
   /** Wait until all tallied and queued entries have been sent. */
   flush(timeoutMs = Infinity): Promise<void> {
-    return this.#delivery.flush(timeoutMs);
+    return this.delivery.flush(timeoutMs);
   }
 
   /**
@@ -63,14 +73,14 @@ export class BaseClient {
    * are passed to `onRefused`.
    */
   async close(): Promise<void> {
-    await this.flush(this.#timeoutMs).catch(() => {});
-    await this.#delivery.close(this.hasOutbox);
+    await this.flush(this.timeoutMs).catch(() => {});
+    await this.delivery.close(this.hasOutbox);
   }
 
   /** The delivery, until it is closed. */
   protected started(): Delivery {
-    if (this.#delivery.closed) throw new TallyringError("this client is closed");
-    return this.#delivery;
+    if (this.delivery.closed) throw new TallyringError("this client is closed");
+    return this.delivery;
   }
 
   /** Send a repeatable request, and add the `region` that responded to its JSON. */

@@ -13,7 +13,7 @@ export type Correction = { window?: string; reason?: string; at?: number | strin
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
 
 export class CorrectionMethods extends LeagueMethods {
-  #correctionUs = 0;
+  private readonly lastCorrection = { us: 0 };
 
   /** Remove a member's score from one window, or by default from all open windows. */
   async removeScore<S = number>(
@@ -22,7 +22,7 @@ export class CorrectionMethods extends LeagueMethods {
     options: Correction = {},
   ): Promise<Corrected<S>> {
     const where = path("boards", board, "entries", member);
-    return this.requestWithRegion("DELETE", where, { query: this.#identified(options) });
+    return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
   }
 
   /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
@@ -32,7 +32,7 @@ export class CorrectionMethods extends LeagueMethods {
     score: Score,
     options: Correction & { reason: string },
   ): Promise<Corrected<S>> {
-    const { window, ...fields } = this.#identified(options);
+    const { window, ...fields } = this.identified(options);
     const where = path("boards", board, "entries", member);
     return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
   }
@@ -55,7 +55,7 @@ export class CorrectionMethods extends LeagueMethods {
     rows: Rows<Schemas["ImportedScore"]>,
     { window = "all", dryRun = false } = {},
   ): Promise<Imported> {
-    return importRows(this.#importer(board, "scores", dryRun), rows, window);
+    return importRows(this.importer(board, "scores", dryRun), rows, window);
   }
 
   /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
@@ -64,17 +64,17 @@ export class CorrectionMethods extends LeagueMethods {
     rows: Rows<Schemas["ImportedResult"]>,
     { dryRun = false } = {},
   ): Promise<Imported> {
-    return importRows(this.#importer(board, "results", dryRun), rows, null);
+    return importRows(this.importer(board, "results", dryRun), rows, null);
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-  #identified(options: Correction): Correction {
-    this.#correctionUs = Math.max(this.#correctionUs + 1, Date.now() * 1_000);
-    const key = options.key ?? `${this.#correctionUs}-${randomKey()}`;
+  private identified(options: Correction): Correction {
+    this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
+    const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
     return { ...options, at: options.at ?? Date.now(), key };
   }
 
-  #importer(board: string, kind: string, dryRun: boolean) {
+  private importer(board: string, kind: string, dryRun: boolean) {
     const where = path("boards", board, "import", kind);
     return (entries: object[], window?: string) =>
       this.request("POST", where, { body: { entries }, query: { window, dry_run: dryRun } });

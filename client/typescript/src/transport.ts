@@ -21,10 +21,11 @@ const STALE_MS = 15_000; // between two looks at a region that had no ranks for 
 /** Refusals that the write of `after` may change, once it arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
+const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 
 type Settings = {
-  token: string | undefined;
+  token?: string | undefined;
   timeoutMs: number;
   afterMs: number;
   fetch: Fetch | undefined;
@@ -32,8 +33,8 @@ type Settings = {
 
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export class Transport {
-  readonly #regions: Region[];
-  readonly #headers: Record<string, string>;
+  #regions: Region[];
+  #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
   readonly #fetch: Fetch;
@@ -48,6 +49,21 @@ export class Transport {
     this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
     this.#afterMs = afterMs;
     this.#checkOpen = checkOpen;
+  }
+
+  /** A transport with the same regions, whose requests name a player. */
+  forPlayer(player: string): Transport {
+    const urls = this.#regions.map((region) => region.url);
+    const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
+    const transport = new Transport(urls, settings, this.#checkOpen);
+    transport.#regions = this.#regions;
+    transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(player) };
+    return transport;
+  }
+
+  /** Retrying would keep a flooding player's requests waiting in the backend. */
+  #isPlayersLimit(error: unknown): boolean {
+    return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
   }
 
   /** The attempts of a call that begins now. */
@@ -91,6 +107,7 @@ export class Transport {
         }
       }
       call.failed(region, failure, timedOut);
+      if (this.#isPlayersLimit(failure)) throw failure;
     }
   }
 
@@ -112,7 +129,7 @@ export class Transport {
         const answer = await this.answer(call, method, where, { ...options, query });
         return { ...answer, includes_after: true };
       } catch (error) {
-        if (!passes(error)) throw error;
+        if (!passes(error) || this.#isPlayersLimit(error)) throw error;
         call.endsAt = endsAt;
         call.beginAgain();
       }

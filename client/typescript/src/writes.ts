@@ -72,7 +72,7 @@ export class WriteMethods extends BaseClient {
     const write = new PendingWrite([given].flat().map(made));
     if (!write.pending.length) throw new TypeError("at least one entry is required");
     try {
-      await this.#sendOrQueue(write, ack);
+      await this.sendOrQueue(write, ack);
     } catch (error) {
       const entries = write.pending;
       if (error instanceof TallyringError) Object.assign(error, { entries, entry: entries[0] });
@@ -82,7 +82,7 @@ export class WriteMethods extends BaseClient {
     return Array.isArray(given) ? result : result.entries[0];
   }
 
-  async #sendOrQueue(write: PendingWrite, ack: string): Promise<void> {
+  private async sendOrQueue(write: PendingWrite, ack: string): Promise<void> {
     if (!this.hasOutbox) return this.sender.send(write, Infinity, ack);
     const delivery = this.started(); // an earlier process may have left work
     const hasActor = write.pending.some((entry) => entry.actor != null);

@@ -1,0 +1,183 @@
+"""Reads on behalf of a player are limited, over HTTP and through both clients."""
+
+import asyncio
+import hashlib
+import random
+import tomllib
+from types import SimpleNamespace
+
+import aiohttp
+import pytest
+from tallyring import AsyncClient, Client, Entry, RateLimited, TallyringError
+
+from agent.api import player_reads
+from agent.api.player_reads import PlayerReads
+from agent.errors import Refused
+from cluster.local_ring.reader import LocalReader
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.api_rig import page as settled_page
+from tests.integration.fixtures.api_rig import running_api
+from tests.integration.fixtures.local_ring_rig import SUM, define, metric
+from tests.integration.fixtures.node_rig import needs_node, node
+from tests.integration.fixtures.projection_rig import valkey
+from tests.unit.documents import fences, page
+from tests.waiting import eventually
+
+SETTING, PYTHON, JAVASCRIPT = (fence.body for fence in fences(page("docs/guides/read-limits.md")))
+TOP, HEADER = "/v1/boards/points/entries", "Tallyring-Player"
+NAME = " Zoë\r\n100%"
+
+
+def is_allowed(reads, player, token="backend"):
+    try:
+        reads.take(token, player)
+    except Refused:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("per_s", [1, 5, 50])
+def test_the_limit_is_a_token_bucket_per_token_and_player(per_s):
+    rng, clock = random.Random(per_s), SimpleNamespace(ns=0)
+    reads = PlayerReads(per_s, lambda: clock.ns)
+    thousandths = {(player, token): 1_000 * per_s for player in "ab" for token in "xy"}
+    for _ in range(5_000):
+        ms = 3_000 if rng.random() < 0.002 else rng.randrange(200 // per_s)
+        clock.ns += ms * 10**6
+        thousandths = {key: min(1_000 * per_s, it + ms * per_s) for key, it in thousandths.items()}
+        key = rng.choice([*thousandths])
+        fits = thousandths[key] >= 1_000
+        assert is_allowed(reads, *key) == fits
+        thousandths[key] -= 1_000 * fits
+    assert reads.rejected > 100
+
+
+def test_only_the_least_recent_players_are_forgotten(monkeypatch):
+    monkeypatch.setattr(player_reads, "PLAYERS_MAX", 3)
+    reads = PlayerReads(1, lambda: 0)
+    assert is_allowed(reads, "flood")
+    for player in "abcabc":
+        assert (is_allowed(reads, player), is_allowed(reads, "flood")) == (True, False)
+
+
+@pytest.fixture
+async def api(tmp_path):
+    """Each player has two reads, because the limit's clock is stopped."""
+    async with running_api(tmp_path) as api:
+        await api.define("points", rule="sum")
+        await settled_page(api, "points")
+        assert [(await read(api, "ann")).status for _ in range(20)] == [200] * 20
+        api.frontend.player_reads = PlayerReads(2, lambda: 0)
+        yield api
+
+
+async def read(api, player, path=TOP):
+    return await api.call("GET", path, headers={HEADER: player})
+
+
+async def test_only_the_named_players_reads_are_rejected(api):
+    assert [(await read(api, name)).status for name in ("ann", "%61nn", "bob")] == [200] * 3
+    for path in (TOP, f"{TOP}/bob", "/v1/counters/x", "/v1/boards/points/live"):
+        response = await read(api, "ann", path)
+        assert (response.status, response.code) == (429, "rate_limited")
+        assert response.headers["Retry-After"] == "1"
+    assert (await api.get(TOP)).status == 200
+    assert (await api.post(TOP, {"member": "ann", "add": 1}, **{HEADER: "ann"})).status == 200
+    assert b"player_reads_limited_total 4.0" in (await api.get("/metrics")).body
+    for name in ("", "x" * 257):
+        assert f"{HEADER}: must be 1 to 256 bytes" in (await read(api, name)).body["detail"]
+
+
+async def test_callers_without_a_token_cannot_name_a_player(tmp_path):
+    tokens, digest = tmp_path / "tokens.toml", hashlib.sha256(b"secret").hexdigest()
+    tokens.write_text(f'[[token]]\nname = "t"\nsha256 = "{digest}"\nscopes = ["read", "admin"]')
+    backend = {"Authorization": "Bearer secret", HEADER: "ann"}
+    async with running_api(tmp_path, tokens_file=str(tokens)) as api:
+        await api.call("PUT", "/v1/boards/points", {"rule": "sum", "public": True}, headers=backend)
+        await settled_page(api, "points")
+        live = (await api.post("/v1/boards/points/live", None, **backend)).body["url"]
+        api.frontend.player_reads = PlayerReads(1, lambda: 0)
+        for path in (TOP, TOP, live, live):
+            async with api.session.get(api.url + path, headers={HEADER: "ann"}) as response:
+                assert response.status == 200
+        assert [(await api.call("GET", TOP, headers=backend)).status for _ in "12"] == [200, 429]
+
+
+async def test_a_python_view_fails_at_once_and_shares_its_clients_lifetime(api):
+    async with AsyncClient([api.url, api.url + "/"], timeout_s=60, after_s=30) as game:
+        async with game.for_player(NAME) as view:
+            await view.send_later(Entry("points", "bob", add=2))
+        await game.flush()
+        after = await view.add("points", "bob", 1)
+        assert (await view.rank("points", "bob", after=after)).score == 3
+        await view.counter("x")
+        for position in (None, after):
+            with pytest.raises(RateLimited):
+                await view.top("points", after=position)
+        assert api.frontend.player_reads.rejected == 2
+        assert (await game.rank("points", "bob")).score == 3
+    with pytest.raises(TallyringError, match="closed"):
+        await view.top("points")
+
+
+async def test_the_guides_python_handler(api):
+    def statuses():
+        names = {"game": (game := Client(api.url, timeout_s=60))}
+        exec(PYTHON, names)  # noqa: S102
+        try:
+            with game.for_player("first") as view:
+                view.top("points")
+            return [names["leaderboard"](name)[0] for name in (NAME, NAME, NAME, "bob")]
+        finally:
+            game.close()
+
+    assert await asyncio.to_thread(statuses) == [200, 200, 429, 200]
+
+
+@needs_node
+async def test_the_guides_typescript_handler(api):
+    script = f"""
+        import {{ Client }} from "tallyring-client";
+        const game = new Client("{api.url}", {{ timeoutMs: 60_000, afterMs: 30_000 }});
+        const name = {NAME!r}, view = game.forPlayer(name);
+        {JAVASCRIPT}
+        for (const each of [name, name, name, "bob"]) console.log((await leaderboard(each))[0]);
+        await view.close();
+        await view.setScore("points", "bob", 2, {{ reason: "test" }});
+        const after = await view.add("points", "bob", 1);
+        await view.top("points", {{ after }}).catch((error) => console.log(error.code));
+        console.log((await game.rank("points", "bob", {{ after }})).score);
+        await game.close();
+    """
+    output = await node("--input-type=module", "--eval", script)
+    assert output.split() == ["200", "200", "429", "200", "rate_limited", "3"]
+    assert api.frontend.player_reads.rejected == 2
+
+
+@pytest.mark.slow
+async def test_shards_and_readers_limit_the_reads_that_they_receive(tmp_path):
+    settings = tomllib.loads(SETTING) | {"ring": {"shards": 2}}
+    async with (
+        valkey(tmp_path) as redis,
+        LocalRing(["eu"], redis_urls={"eu": redis.url}, settings=settings) as ring,
+        LocalReader(ring["eu"]) as reader,
+        aiohttp.ClientSession() as session,
+    ):
+
+        async def status(url, player):
+            async with session.get(url, headers={HEADER: player}) as response:
+                return response.status
+
+        async def flood(url):
+            async def is_limited():
+                return 429 in await asyncio.gather(*(status(url, url) for _ in range(20)))
+
+            await eventually(lambda: status(url, "other"), equals=200)
+            await eventually(is_limited, steady=True)
+
+        await define(session, ring, SUM)
+        for path in ("/v1/boards/b/entries", "/v1/counters/x"):  # the second is forwarded
+            await flood(reader.url + path)
+        assert await metric(session, ring["eu"], "tallyring_player_reads_limited_total") == 0
+        for url in ring["eu"].urls:
+            await flood(f"{url}/v1/counters/x")
