@@ -33,6 +33,7 @@ from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
 from bench.profiles import profiles
+from bench.rank_change import rank_change
 from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
@@ -66,6 +67,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "profiles": profiles,
     "finals": finals,
     "history": history,
+    "rank-change": rank_change,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
 

@@ -31,6 +31,7 @@ from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
 from agent.service.groups import ranks_within
 from agent.service.profile_rows import add_profiles
+from agent.service.rank_change import compare_ranks
 from agent.service.ranks import find_window, page_answer
 from agent.service.services import RankServices
 from agent.service.tokens import Token
@@ -55,7 +56,7 @@ async def make_live_url(call: RankCall) -> LiveUrlAnswer:
     board, window = await _find_board(call), call.query["window"]
     end_s = call.services.now_ms() // 1000 + LIVE_URL_S
     secret = call.services.secrets.current()[0]
-    given = {name: call.query[name] for name in ("limit", "window", "group")}
+    given = {name: call.query[name] for name in ("limit", "window", "group", "compare")}
     query = {name: value for name, value in given.items() if value is not None}
     query |= {"profiles": "true"} if call.query["profiles"] else {}
     proof = _proof(secret, call.caller, board, window, end_s, query)
@@ -65,11 +66,12 @@ async def make_live_url(call: RankCall) -> LiveUrlAnswer:
 
 
 async def _find_board(call: RankCall, after: str | None = None) -> str:
-    """Return the board's name, once its window includes `after`. Rejects an invalid group."""
+    """Return the board's name, once its window includes `after`. Rejects invalid options."""
     request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
     board = (await dispatch(call.services, call.caller, find_window, request)).board
     placed = call.services.window(board, request.window)
     ranks_within(call.services, placed, call.query["group"], is_page=True)
+    await compare_ranks(call.services, placed, call.query["compare"], ())
     return board
 
 
@@ -110,6 +112,7 @@ def _proof(
     # Options are appended only if set, so that the URLs of older agents stay valid.
     options = [query["group"]] if query.get("group") else []
     options += [{"profiles": True}] if query.get("profiles") == "true" else []
+    options += [{"compare": query["compare"]}] if query.get("compare") else []
     text = msgspec.json.encode([maker.sha256, board, window, end_s, *options])
     return urlsafe_b64encode(hmac.digest(key, text, "sha256")[:PROOF_BYTES]).decode()
 
@@ -133,13 +136,14 @@ async def show_live(call: RankCall) -> Stream:
 
     async def read_top() -> tuple[str, bytes]:
         now = services.window(name, window)
-        page = await page_answer(services, now, limit, group)
+        page = await page_answer(services, now, limit, group, query["compare"])
         if query["profiles"]:
             await add_profiles(services, page)
         return _id_of(page, now.board.generation), encode(page, JSON)
 
     call.hold(live.streams, 1)
-    channel = live.join((name, window, limit, group, query["profiles"]), call.holder, read_top)
+    key = name, window, limit, group, query["profiles"], query["compare"]
+    channel = live.join(key, call.holder, read_top)
     try:
         await response.prepare(request)
         await send(response, f"retry: {RETRY_MS}\n\n".encode(), DRAIN_S)
@@ -185,4 +189,6 @@ async def _stream(call: RankCall, response: Stream, channel: Channel, known: str
 
 def _id_of(page: PageAnswer, generation: int) -> str:
     content = encode([generation, page.total, page.entries], JSON)
+    if page.compared:
+        content += encode(page.compared, JSON)
     return f"{page.window}/{hashlib.blake2b(content, digest_size=9).hexdigest()}"

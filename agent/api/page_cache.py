@@ -32,8 +32,8 @@ PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # about which it is known since when they are as they are
 CACHE_CONTROL = "private, max-age=1"
 
-PageKey: TypeAlias = tuple[str, str, int, bool, bool]
-"""The board, the window's ID, the limit, and whether the page has profiles and is public."""
+PageKey: TypeAlias = tuple[str, str, int, bool, bool, str | None]
+"""The board, the window's ID, the limit, whether it has profiles and is public, and `compare`."""
 _Stamp: TypeAlias = tuple[object, object, object]
 
 
@@ -144,6 +144,8 @@ class TopPages:
 def tag_of(page: PageAnswer) -> str:
     """The ETag of a page: weak, as `as_of` moves on while nothing else does."""
     content = encode([page.window, page.total, page.offset, page.entries], JSON)
+    if page.compared:
+        content += encode(page.compared, JSON)
     return f'W/"{hashlib.blake2b(content, digest_size=12).hexdigest()}"'
 
 

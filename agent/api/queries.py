@@ -96,6 +96,13 @@ OWN_GROUP = Query(
     least=1,
 )
 PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previous window.", False)
+COMPARE = Query(
+    "compare",
+    "string",
+    "Add each row's rank in this certified window as `compared_rank`: a window ID, `previous:NAME`,"
+    " or `previous` for the window before the one that is read.",
+    least=1,
+)
 EXACT = Query(
     "exact",
     "boolean",

@@ -44,7 +44,8 @@ async def _top_page(call: RankCall) -> Response:
     services, cache, query = call.services, call.frontend.top, call.query
     board, window, limit = call.parts["board"], query["window"], query["limit"]
     is_public = call.caller is PUBLIC
-    key = board, services.window(board, window).window.id, limit, query["profiles"], is_public
+    options = limit, query["profiles"], is_public, query["compare"]
+    key = board, services.window(board, window).window.id, *options
     state, now_ms = services.state, services.now_ms()
     cached = cache.find(key, state, now_ms, call.request, query["max_lag_ms"])
     if cached is None and await cache.wait_for_refill(key):
@@ -56,7 +57,7 @@ async def _top_page(call: RankCall) -> Response:
         services.overload.check(Reads.RANKS)
     since = cache.since(state, board)
     request = ShowTop(board=board, window=window, limit=limit, max_lag_ms=query["max_lag_ms"])
-    request.profiles = query["profiles"]
+    request.profiles, request.compare = query["profiles"], query["compare"]
     with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
         top = await dispatch(services, call.caller, show_top, request)
     # Where another agent of the region projects, the lsn is one of its log.
@@ -64,7 +65,7 @@ async def _top_page(call: RankCall) -> Response:
     is_current = top.lsn >= since or not follows
     is_brief = not follows and cache.is_new(state, board, now_ms)
     keep = is_current and services.config.api.cache_top_pages
-    key = board, top.window, limit, query["profiles"], is_public
+    key = board, top.window, *options
     for entry in top.page.entries if is_public else ():
         entry.data = UNSET
     return cache.answer(

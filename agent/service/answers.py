@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -38,6 +38,20 @@ def about(placed: BoardWindow, fresh: Freshness) -> dict[str, Any]:
     return {"board": placed.board.name, "window": placed.window.id, **fresh._asdict()}
 
 
+class ComparedWindow(msgspec.Struct):
+    """The window that `compare` selected. Rows have `compared_rank` only if it is `certified`.
+
+    window: its ID; null if there is no earlier window.
+    state: `not_certified` if it has no final standings, or none with the requested grouping;
+        `unavailable` if they cannot be read at the moment.
+    version: of the final standings, if they were read.
+    """
+
+    window: str | None
+    state: Literal["certified", "not_certified", "unavailable"]
+    version: int | None
+
+
 class RankedEntry(msgspec.Struct):
     """A member and its 1-based rank.
 
@@ -46,6 +60,7 @@ class RankedEntry(msgspec.Struct):
     what Redis can store and the true score, which may lie beyond it, is unavailable.
     `band` is present if the board, or the grouping that was read, has bands. In a league, `tier`
     is present, and `move` is what would happen if the window ended now.
+    `compared_rank` is its rank in the `compared` window, or null if it had none.
     """
 
     rank: int
@@ -59,6 +74,7 @@ class RankedEntry(msgspec.Struct):
     profile: Profile | UnsetType | None = UNSET
     tier: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
+    compared_rank: int | UnsetType | None = UNSET
 
 
 class PageAnswer(WindowAnswer):
@@ -77,6 +93,7 @@ class PageAnswer(WindowAnswer):
     next: str | None
     previous: str | None
     group: str | UnsetType = UNSET
+    compared: ComparedWindow | UnsetType = UNSET
 
 
 def time_text(ms: int | None) -> str | None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Numbers, Whole, name_bytes
@@ -16,11 +17,12 @@ from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.region.waiting import shown_after
-from agent.service.answers import RankedEntry, WindowAnswer, about
+from agent.service.answers import ComparedWindow, RankedEntry, WindowAnswer, about
 from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
 from agent.service.groups import page_group
 from agent.service.profile_rows import add_profiles
+from agent.service.rank_change import compare_ranks
 from agent.service.ranks import completed, member_answer, member_answers, page_answer
 from agent.service.services import RankServices
 
@@ -37,6 +39,7 @@ class AmongAnswer(WindowAnswer):
     total: int
     entries: list[RankedEntry]
     missing: list[str]
+    compared: ComparedWindow | UnsetType = UNSET
 
 
 class ReadsAnswer(msgspec.Struct):
@@ -53,6 +56,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     `window` is a window name or ID. `group` restricts a rank or a page to a group, as in the single
     reads, and `group_of` selects the page of that member's group.
     With `final`, returns the certified rank, score and band of `member`.
+    `compare` adds the ranks in a certified window, as in the single reads.
     """
 
     board: str
@@ -66,6 +70,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     members: Annotated[list[Name], msgspec.Meta(max_length=AMONG_MAX)] | None = None
     final: bool = False
     group_of: Name | None = None
+    compare: str | None = None
 
     @property
     def rows(self) -> int:
@@ -106,7 +111,8 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
         raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
-        groups.setdefault((read.board, read.window) if read.is_plain_rank else at, []).append(at)
+        subject = read.board, read.window, read.compare
+        groups.setdefault(subject if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.rows for read in reads)
     async with context.services.room_for(rows), asyncio.TaskGroup() as group:
@@ -150,16 +156,22 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             raise Malformed("must not be empty", field="members", hint=hint)
         members = _distinct(read.members)
         services.overload.check(Reads.FRIENDS)
-        return await _among(services, await _window(context, read, after), members)
+        return await _among(services, await _window(context, read, after), members, read.compare)
     if read.member is not None:
         name_bytes(read.member)
         placed = await _window(context, read, after)
         return await member_answer(
-            services, placed, read.member, read.neighbors, previous=read.previous, group=read.group
+            services,
+            placed,
+            read.member,
+            read.neighbors,
+            previous=read.previous,
+            group=read.group,
+            compare=read.compare,
         )
     placed = await _window(context, read, after)
     group = await page_group(services, placed, read.group, read.group_of)
-    return await page_answer(services, placed, read.limit, group)
+    return await page_answer(services, placed, read.limit, group, read.compare)
 
 
 async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:
@@ -168,7 +180,7 @@ async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:
     if read.member is None or read.window is None:
         field = "member" if read.member is None else "window"
         raise Malformed("required with `final`", field=field)
-    for field in ("members", "neighbors", "previous"):
+    for field in ("members", "neighbors", "previous", "compare"):
         if getattr(read, field) not in (None, 0):
             raise Malformed("cannot be combined with `final`", field=field)
     request = ShowFinalMember(
@@ -189,7 +201,9 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
     results: Sequence[object]
     try:
         placed = await _window(context, reads[0], after)
-        results = await member_answers(context.services, placed, list(names.values()))
+        results = await member_answers(
+            context.services, placed, list(names.values()), reads[0].compare
+        )
     except Refused as error:
         results = [error] * len(names)
     for at, answer in zip(names, results, strict=True):
@@ -215,6 +229,7 @@ class ShowAmong(RankRead):
     """The members to rank among themselves."""
 
     among: AmongRequest
+    compare: str | None = None
 
     def check_before_waiting(self) -> None:
         """Reject an invalid name."""
@@ -227,7 +242,7 @@ async def show_among(context: RankContext, request: ShowAmong) -> AmongAnswer:
     services, members = context.services, _distinct(request.among.members)
     placed = services.window(request.board, request.window)
     async with services.room_for(len(members)):
-        return await _among(services, placed, members, request.max_lag_ms)
+        return await _among(services, placed, members, request.compare, request.max_lag_ms)
 
 
 def _distinct(names: Sequence[str]) -> dict[str, bytes]:
@@ -239,6 +254,7 @@ async def _among(
     services: RankServices,
     placed: BoardWindow,
     members: Mapping[str, bytes],
+    compare: str | None,
     max_lag_ms: int | None = None,
 ) -> AmongAnswer:
     view = await services.ranks.among(placed, [*members.values()])
@@ -251,4 +267,5 @@ async def _among(
         total=len(entries),
         entries=entries,
         missing=[name for name in members if name not in ranked],
+        compared=await compare_ranks(services, placed, compare, entries, among=[*members]),
     )

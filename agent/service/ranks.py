@@ -27,6 +27,7 @@ from agent.region.overload import Reads
 from agent.region.rank_region import is_gone
 from agent.region.waiting import shown_after
 from agent.service.answers import (
+    ComparedWindow,
     PageAnswer,
     PreviousRank,
     RankedEntry,
@@ -37,6 +38,7 @@ from agent.service.answers import (
 from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.groups import add_bands, note_waiting, page_group, ranks_within
 from agent.service.paging import cursor_text, parse_cursor
+from agent.service.rank_change import compare_ranks
 from agent.service.services import RankServices
 
 RANK_ENTRIES_MAX = 100  # of one write: one call reads all
@@ -53,8 +55,8 @@ class MemberAnswer(WindowAnswer):
     or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
     entries, and makes `exact` false.
 
-    With `group`, ranks and `total` refer to that group; pass it to a page read. `band`, `tier` and
-    `move` are as in a page's entries.
+    With `group`, ranks and `total` refer to that group; pass it to a page read. `band`, `tier`,
+    `move` and `compared_rank` are as in a page's entries.
     """
 
     member: str
@@ -75,6 +77,8 @@ class MemberAnswer(WindowAnswer):
     profile: Profile | UnsetType | None = UNSET
     tier: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
+    compared_rank: int | UnsetType | None = UNSET
+    compared: ComparedWindow | UnsetType = UNSET
 
 
 class ShowPage(RankRead):
@@ -85,6 +89,7 @@ class ShowPage(RankRead):
     cursor: str | None = None
     group: str | None = None
     group_of: str | None = None
+    compare: str | None = None
 
 
 @action("read", load=Reads.RANKS)
@@ -103,13 +108,14 @@ async def show_page(context: RankContext, request: ShowPage) -> PageAnswer:
         else:
             cursor = parse_cursor(request.cursor, placed)
             view = await ranks.page_from(placed, cursor, request.limit)
-        return await _page(services, placed, view)
+        return await _page(services, placed, view, request.compare)
 
 
 class ShowTop(RankRead):
     """The first page of a window."""
 
     limit: int = PAGE_DEFAULT
+    compare: str | None = None
 
 
 class TopPage(WindowAnswer):
@@ -126,7 +132,7 @@ async def show_top(context: RankContext, request: ShowTop) -> TopPage:
     services = context.services
     placed = services.window(request.board, request.window)
     view = await services.ranks.page(placed, 0, request.limit)
-    page = await _page(services, placed, view)
+    page = await _page(services, placed, view, request.compare)
     fresh = Freshness(page.as_of, page.max_lag_ms)
     return TopPage(page=page, lsn=view.lsn, as_of_ms=view.as_of, **about(placed, fresh))
 
@@ -146,16 +152,23 @@ async def find_window(context: RankContext, request: RankRead) -> WindowName:
 
 
 async def page_answer(
-    services: RankServices, placed: BoardWindow, limit: int, group: str | None = None
+    services: RankServices,
+    placed: BoardWindow,
+    limit: int,
+    group: str | None = None,
+    compare: str | None = None,
 ) -> PageAnswer:
     """Read the top of a window, or of one of its groups."""
     ranks = ranks_within(services, placed, group, is_page=True)
-    return await _page(services, placed, await ranks.page(placed, 0, limit))
+    return await _page(services, placed, await ranks.page(placed, 0, limit), compare)
 
 
-async def _page(services: RankServices, placed: BoardWindow, view: View) -> PageAnswer:
+async def _page(
+    services: RankServices, placed: BoardWindow, view: View, compare: str | None
+) -> PageAnswer:
     entries = await completed(services, placed, view.entries)
     add_bands(placed, view, entries)
+    compared = await compare_ranks(services, placed, compare, entries, group=view.group)
     fresh = services.freshness.shown(view.as_of)
     following = preceding = None
     if view.entries and view.first + len(view.entries) < view.total:
@@ -170,6 +183,7 @@ async def _page(services: RankServices, placed: BoardWindow, view: View) -> Page
         next=following,
         previous=preceding,
         group=view.group or UNSET,
+        compared=compared,
     )
 
 
@@ -187,6 +201,7 @@ class ShowMember(RankRead):
     exact: bool | None = None
     details: bool = True
     group: str | None = None
+    compare: str | None = None
 
     def check_before_waiting(self) -> None:
         """Reject an invalid name."""
@@ -209,10 +224,11 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
         exact=exact,
         details=request.details,
         group=request.group,
+        compare=request.compare,
     )
 
 
-async def member_answer(
+async def member_answer(  # noqa: PLR0913 -- keyword-only options
     services: RankServices,
     placed: BoardWindow,
     member: str,
@@ -222,6 +238,7 @@ async def member_answer(
     exact: bool = True,
     details: bool = True,
     group: str | None = None,
+    compare: str | None = None,
 ) -> MemberAnswer:
     """A member's rank, if wanted with that in the window before; or NotRanked."""
     ranks = ranks_within(services, placed, group)
@@ -238,20 +255,22 @@ async def member_answer(
         raise error
     around = await completed(services, placed, view.entries, details=details)
     add_bands(placed, view, around)
+    compared = await compare_ranks(services, placed, compare, around, group=view.group)
     own = around.pop(view.entries.index(view.member))
     answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact
-    answer.previous, answer.group = before, view.group or UNSET
+    answer.previous, answer.group, answer.compared = before, view.group or UNSET, compared
     return answer
 
 
 async def member_answers(
-    services: RankServices, placed: BoardWindow, members: Sequence[str]
+    services: RankServices, placed: BoardWindow, members: Sequence[str], compare: str | None
 ) -> list[MemberAnswer | NotRanked]:
     """Read several members of a window together, without neighbours."""
     views = await services.ranks.members(placed, members)
     entries = [view.member for view in views if view.member is not None]
-    shown = iter(await completed(services, placed, entries))
+    rows = await completed(services, placed, entries)
+    compared, shown = await compare_ranks(services, placed, compare, rows), iter(rows)
     answers: list[MemberAnswer | NotRanked] = []
     for member, view in zip(members, views, strict=True):
         if view.member is None:
@@ -259,7 +278,9 @@ async def member_answers(
         else:
             fresh, own = services.freshness.shown(view.as_of), next(shown)
             add_bands(placed, view, [own])
-            answers.append(_answer(placed, own, view.total, [], fresh))
+            answer = _answer(placed, own, view.total, [], fresh)
+            answer.compared = compared
+            answers.append(answer)
     return answers
 
 
@@ -285,6 +306,7 @@ def _answer(
         band=own.band,
         tier=own.tier,
         move=own.move,
+        compared_rank=own.compared_rank,
     )
 
 

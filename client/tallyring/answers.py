@@ -149,6 +149,8 @@ class RankedEntry:
     clamped: the score is at the limit of what Redis can store. The true score may lie beyond it,
         and the order among such members may be wrong.
     tier, move: set in a league's division. `move` applies if the window ends like this.
+    compared_rank: its rank in the `compared` window. None means that it had none only if that
+        window's `state` is "certified".
     """
 
     rank: int
@@ -162,6 +164,16 @@ class RankedEntry:
     band: str | None = None
     tier: str | None = None
     move: Move | None = None
+    compared_rank: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComparedWindow:
+    """The window that `compare` selected. Rows have `compared_rank` only if it is certified."""
+
+    window: str | None
+    state: Literal["certified", "not_certified", "unavailable"]
+    version: int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +229,8 @@ class Rank(Read):
     clamped: bool = False
     profile: Profile | None = None
     previous: PreviousRank | None = None
+    compared_rank: int | None = None
+    compared: ComparedWindow | None = None
     tier: str | None = None
     move: Move | None = None
 
@@ -237,6 +251,7 @@ class Page(Read):
     entries: Sequence[RankedEntry]
     offset: int = 0
     next: str | None = None
+    compared: ComparedWindow | None = None
 
     def __iter__(self) -> Iterator[RankedEntry]:
         return iter(self.entries)

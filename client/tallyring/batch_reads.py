@@ -29,6 +29,7 @@ class ReadRequest(TypedDict, total=False):
     group_of: str
     profiles: bool
     final: bool
+    compare: str | None
 
 
 ReadResult: TypeAlias = Page | Rank | Among | FinalRank | Refused

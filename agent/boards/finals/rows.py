@@ -261,7 +261,7 @@ def row_in(data: bytes, position: int) -> FinalRow:
     """One row of a chunk without a header, faster than by `split_chunk`. Raises ValueError."""
     packed, unpacker = _decompressed(data), msgpack.Unpacker()
     unpacker.feed(_ARRAY_16 + position.to_bytes(2))  # of the preceding rows, to skip them at once
-    unpacker.feed(packed[3:] if packed[:1] == _ARRAY_16 else packed[1:])
+    unpacker.feed(memoryview(packed)[3 if packed[:1] == _ARRAY_16 else 1 :])
     try:
         unpacker.skip()
         return msgspec.convert(unpacker.unpack(), FinalRow)

@@ -21,6 +21,7 @@ async def read_list(
     requested: RequestedFinal,
     certificate: Certificate,
     read: Callable[[ListReader], Result],
+    fetch_wait_s: float = FETCH_WAIT_S,
 ) -> Result:
     """Run a function over a list, on a thread. Erased names are hidden from it.
 
@@ -35,7 +36,7 @@ async def read_list(
         except ValueError:
             if is_retry or supply.has_failed(held):
                 break
-            await supply.wait_for(held, FETCH_WAIT_S)
+            await supply.wait_for(held, fetch_wait_s)
     if certificate != requested.final.in_force and supply.has_failed(held):
         raise NotFound(
             "not_certified",

@@ -12,7 +12,7 @@ import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice
+from itertools import groupby, islice
 from typing import NamedTuple, TypeAlias
 
 import msgspec
@@ -193,6 +193,14 @@ class ListReader:
         """A member's row; None if it has none or is erased."""
         rows = map(self._single_row, self.index.candidates(member))
         return next((row for row in rows if row.member == member), None)
+
+    def find_all(self, members: Iterable[bytes]) -> Iterator[tuple[bytes, FinalRow]]:
+        """Yield the members that `find` would find, with their rows. Reads each chunk once."""
+        candidates = sorted((at, name) for name in members for at in self.index.candidates(name))
+        for _, grouped in groupby(candidates, lambda each: each[0] // self.summary.chunk_rows):
+            in_chunk = list(grouped)
+            read = self._single_row if len(in_chunk) == 1 else self.row
+            yield from ((name, row) for at, name in in_chunk if (row := read(at)).member == name)
 
     def _single_row(self, number: int) -> FinalRow:
         chunk, position = divmod(number, self.summary.chunk_rows)

@@ -37,6 +37,7 @@ class ReadMethods(BaseClient):
         exact: bool | None = None,
         details: bool = True,
         profiles: bool = False,
+        compare: str | None = None,
         after: Written | str | None = None,
     ) -> Rank:
         """A member's rank, with `around` neighbors on each side.
@@ -53,6 +54,7 @@ class ReadMethods(BaseClient):
         query = {
             "window": window,
             "profiles": flag(profiles),
+            "compare": compare,
             "neighbors": around,
             "group": group,
             "previous": flag(previous),
@@ -77,7 +79,7 @@ class ReadMethods(BaseClient):
         path, query = path_of("boards", board, "rank"), {"window": window, "score": str(text)}
         return answer(ScoreRank, await self._read(after, "GET", path, query))
 
-    async def top(
+    async def top(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
         *,
@@ -87,6 +89,7 @@ class ReadMethods(BaseClient):
         group: str | None = None,
         group_of: str | None = None,
         profiles: bool = False,
+        compare: str | None = None,
         after: Written | str | None = None,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`.
@@ -96,6 +99,7 @@ class ReadMethods(BaseClient):
         query = {
             "window": window,
             "profiles": flag(profiles),
+            "compare": compare,
             "limit": limit,
             "offset": offset,
             "group": group,
@@ -113,10 +117,15 @@ class ReadMethods(BaseClient):
         limit: int = PAGE,
         group: str | None = None,
         profiles: bool = False,
+        compare: str | None = None,
     ) -> AsyncGenerator[Page]:
         """Yield all pages, best first. A member whose score does not change appears once."""
-        page = await self.top(board, window=window, limit=limit, group=group, profiles=profiles)
+        page = await self.top(
+            board, window=window, limit=limit, group=group, profiles=profiles, compare=compare
+        )
         yield page
+        if page.compared is not None:  # `previous:day` changes its meaning at midnight
+            compare = page.compared.window or compare
         while page.next is not None:
             query: Query = {
                 "window": page.window,
@@ -124,6 +133,7 @@ class ReadMethods(BaseClient):
                 "cursor": page.next,
                 "group": group,
                 "profiles": flag(profiles),
+                "compare": compare,
             }
             path = path_of("boards", board, "entries")
             page = answer(Page, await self._read(None, "GET", path, query))
@@ -137,12 +147,19 @@ class ReadMethods(BaseClient):
         limit: int = 10,
         group: str | None = None,
         profiles: bool = False,
+        compare: str | None = None,
         after: Written | str | None = None,
     ) -> AsyncGenerator[Page]:
         """Yield the top page now and on every change, failing over between regions."""
         self._started()
         query, path = (
-            {"window": window, "profiles": flag(profiles), "limit": limit, "group": group},
+            {
+                "window": window,
+                "profiles": flag(profiles),
+                "compare": compare,
+                "limit": limit,
+                "group": group,
+            },
             path_of("boards", board, "live"),
         )
         stream = self._transport.stream(path, query, after, self._after_s)
@@ -158,9 +175,16 @@ class ReadMethods(BaseClient):
         limit: int = 10,
         group: str | None = None,
         profiles: bool = False,
+        compare: str | None = None,
     ) -> LiveUrl:
         """A short-lived URL of the `live` stream that a browser can open without a token."""
-        query = {"window": window, "profiles": flag(profiles), "limit": limit, "group": group}
+        query = {
+            "window": window,
+            "profiles": flag(profiles),
+            "compare": compare,
+            "limit": limit,
+            "group": group,
+        }
         path = path_of("boards", board, "live")
         return answer(LiveUrl, await self._request_with_region("POST", path, None, query))
 
@@ -184,11 +208,12 @@ class ReadMethods(BaseClient):
         *,
         window: str | None = None,
         profiles: bool = False,
+        compare: str | None = None,
         after: Written | str | None = None,
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
         path, body = path_of("boards", board, "among"), {"members": list(members)}
-        query = {"window": window, "profiles": flag(profiles)}
+        query = {"window": window, "profiles": flag(profiles), "compare": compare}
         return answer(Among, await self._read(after, "POST", path, query, body))
 
     async def read(

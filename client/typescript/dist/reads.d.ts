@@ -1,4 +1,4 @@
-// Made by `make typescript` from e41d268518c21a11
+// Made by `make typescript` from 7de3a665d27f75f8
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
@@ -24,7 +24,11 @@ export type ReadingRows = Reading & {
 export type ReadingGroup = ReadingRows & {
     group?: string;
 };
-export type RankReading = ReadingGroup & {
+/** `compare` names a certified window, such as `"previous"`. Rows then have `compared_rank`. */
+export type Comparing = {
+    compare?: string;
+};
+export type RankReading = ReadingGroup & Comparing & {
     /** The number of neighbors on each side. */
     around?: number;
     /** Add the member's rank in the previous window. */
@@ -40,27 +44,27 @@ export declare class ReadMethods extends WriteMethods {
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
     /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
-    top<S = number>(board: string, given?: ReadingGroup & {
+    top<S = number>(board: string, given?: ReadingGroup & Comparing & {
         limit?: number;
         offset?: number;
         groupOf?: string;
     }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
-    pages<S = number>(board: string, given?: ReadingGroup & {
+    pages<S = number>(board: string, given?: ReadingGroup & Comparing & {
         limit?: number;
     }): AsyncGenerator<Page<S>>;
     /** Yield the top page now and on every change, failing over between regions. */
-    live<S = number>(board: string, given?: ReadingGroup & {
+    live<S = number>(board: string, given?: ReadingGroup & Comparing & {
         limit?: number;
     }): AsyncGenerator<Page<S>>;
     /** A short-lived URL of the `live` stream that a browser can open without a token. */
-    liveUrl(board: string, given?: Omit<ReadingGroup, "after"> & {
+    liveUrl(board: string, given?: Omit<ReadingGroup, "after"> & Comparing & {
         limit?: number;
     }): Promise<LiveUrl>;
     /** Yield the groups of a grouping with their sizes, in the order of their values. */
     groups(board: string, grouping: string, given?: Reading): AsyncGenerator<GroupSize>;
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-    among<S = number>(board: string, members: string[], given?: ReadingRows): Promise<Among<S>>;
+    among<S = number>(board: string, members: string[], given?: ReadingRows & Comparing): Promise<Among<S>>;
     /** Send up to 100 reads in one request. A read that fails is returned as its error. */
     read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
     /** A counter's value; 0 if it was never written. */

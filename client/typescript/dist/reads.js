@@ -1,4 +1,4 @@
-// Made by `make typescript` from e41d268518c21a11
+// Made by `make typescript` from 7de3a665d27f75f8
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
@@ -28,8 +28,10 @@ export class ReadMethods extends WriteMethods {
         const limit = given.limit ?? PAGE;
         let page = await this.top(board, { ...given, limit });
         yield page;
+        // `previous:day` changes its meaning at midnight.
+        const options = { ...rowOptions(given), compare: page.compared?.window ?? given.compare };
         while (page.next !== null) {
-            const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
+            const query = { ...options, window: page.window, limit, cursor: page.next };
             page = await this.transport.read({}, "GET", path("boards", board, "entries"), { query });
             yield page;
         }
@@ -85,5 +87,6 @@ export class ReadMethods extends WriteMethods {
 }
 /** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
 function rowOptions(given) {
-    return { window: given.window, group: given.group, profiles: given.profiles || undefined };
+    const { window, group, compare } = given;
+    return { window, group, compare, profiles: given.profiles || undefined };
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ae5c956e64dd9302
+// Made by `make typescript` from 5f850888210c1870
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -23,7 +23,7 @@ export type { Ban, BanWritten, Disqualified, Erasure, Explanation, ListedDisqual
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
-export type { RankReading, ReadRequest, ReadResult, ReadingGroup, ReadingRows } from "./reads.js";
+export type { Comparing, RankReading, ReadRequest, ReadResult, ReadingGroup, ReadingRows, } from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";
 export type { Writing } from "./writes.js";

@@ -21,7 +21,9 @@ export type LiveUrl = Schemas["LiveUrlAnswer"] & { region: string };
 export type ReadingRows = Reading & { profiles?: boolean };
 /** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
 export type ReadingGroup = ReadingRows & { group?: string };
-export type RankReading = ReadingGroup & {
+/** `compare` names a certified window, such as `"previous"`. Rows then have `compared_rank`. */
+export type Comparing = { compare?: string };
+export type RankReading = ReadingGroup & Comparing & {
   /** The number of neighbors on each side. */
   around?: number;
   /** Add the member's rank in the previous window. */
@@ -58,7 +60,7 @@ export class ReadMethods extends WriteMethods {
   /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
   async top<S = number>(
     board: string,
-    given: ReadingGroup & { limit?: number; offset?: number; groupOf?: string } = {},
+    given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: string } = {},
   ): Promise<Page<S>> {
     const { offset, groupOf } = given;
     const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, group_of: groupOf };
@@ -68,13 +70,15 @@ export class ReadMethods extends WriteMethods {
   /** Yield all pages, best first. A member whose score does not change appears once. */
   async *pages<S = number>(
     board: string,
-    given: ReadingGroup & { limit?: number } = {},
+    given: ReadingGroup & Comparing & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const limit = given.limit ?? PAGE;
     let page = await this.top<S>(board, { ...given, limit });
     yield page;
+    // `previous:day` changes its meaning at midnight.
+    const options = { ...rowOptions(given), compare: page.compared?.window ?? given.compare };
     while (page.next !== null) {
-      const query = { ...rowOptions(given), window: page.window, limit, cursor: page.next };
+      const query = { ...options, window: page.window, limit, cursor: page.next };
       page = await this.transport.read({}, "GET", path("boards", board, "entries"), { query });
       yield page;
     }
@@ -83,7 +87,7 @@ export class ReadMethods extends WriteMethods {
   /** Yield the top page now and on every change, failing over between regions. */
   async *live<S = number>(
     board: string,
-    given: ReadingGroup & { limit?: number } = {},
+    given: ReadingGroup & Comparing & { limit?: number } = {},
   ): AsyncGenerator<Page<S>> {
     const query = { ...rowOptions(given), limit: given.limit ?? 10 };
     yield* this.transport.stream(path("boards", board, "live"), query, given.after);
@@ -92,7 +96,7 @@ export class ReadMethods extends WriteMethods {
   /** A short-lived URL of the `live` stream that a browser can open without a token. */
   async liveUrl(
     board: string,
-    given: Omit<ReadingGroup, "after"> & { limit?: number } = {},
+    given: Omit<ReadingGroup, "after"> & Comparing & { limit?: number } = {},
   ): Promise<LiveUrl> {
     const query = { ...rowOptions(given), limit: given.limit };
     return this.requestWithRegion("POST", path("boards", board, "live"), { query });
@@ -107,7 +111,7 @@ export class ReadMethods extends WriteMethods {
   async among<S = number>(
     board: string,
     members: string[],
-    given: ReadingRows = {},
+    given: ReadingRows & Comparing = {},
   ): Promise<Among<S>> {
     const options = { body: { members }, query: rowOptions(given) };
     return this.transport.read(given, "POST", path("boards", board, "among"), options);
@@ -160,6 +164,7 @@ export class ReadMethods extends WriteMethods {
 }
 
 /** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
-function rowOptions(given: ReadingGroup): Query {
-  return { window: given.window, group: given.group, profiles: given.profiles || undefined };
+function rowOptions(given: ReadingGroup & Comparing): Query {
+  const { window, group, compare } = given;
+  return { window, group, compare, profiles: given.profiles || undefined };
 }

@@ -31,7 +31,14 @@ export type {
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
-export type { RankReading, ReadRequest, ReadResult, ReadingGroup, ReadingRows } from "./reads.js";
+export type {
+  Comparing,
+  RankReading,
+  ReadRequest,
+  ReadResult,
+  ReadingGroup,
+  ReadingRows,
+} from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";
 export type { Writing } from "./writes.js";

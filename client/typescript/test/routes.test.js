@@ -30,6 +30,14 @@ test("writes and ranks", async () => {
   assert.deepEqual([bob.rank, bob.previous.rank], [1, 2]);
   assert.deepEqual(members(await game.top("b")), ["bob", "ann"]);
   assert.deepEqual((await game.among("b", ["ann", "zoe"])).missing, ["zoe"]);
+  const compare = "previous";
+  const compared = [
+    await game.among("b", ["ann", "bob"], { compare }),
+    ...(await all(game.pages("b", { limit: 1, compare }))),
+  ];
+  const rows = [...compared.flatMap((page) => page.entries), await game.rank("b", "bob", { compare })];
+  assert.deepEqual(rows.map((row) => row.compared_rank), [2, 1, 2, 1, 2]);
+  assert.deepEqual(compared[2].compared, { window: DAY, state: "certified", version: 0 });
   assert.equal((await game.rankOfScore("b", 3)).rank, 1);
   const once = { key: "m1", at: now - 1 };
   await game.count("matches", 2, once);

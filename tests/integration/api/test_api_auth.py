@@ -292,6 +292,7 @@ async def test_a_live_url_opens_its_stream_and_nothing_else(
     for wrong in (
         url.replace("season-1", "season-2"),
         url.replace("window=all", "window=day"),
+        f"{url}&compare=previous",
         url.replace("/live", "/entries"),
         url.replace("token=", "token=1"),
         url[:-1],

@@ -61,7 +61,7 @@ async def test_error_is_readable_by_a_page_and_not_cached(api):
 
 async def test_everything_else_needs_a_token(api):
     queries = ("limit=101", "offset=1", "cursor=x", "group=a:b", "profiles=true", "after=1-1-1")
-    paths = [f"{PAGE}?{query}" for query in queries]
+    paths = [f"{PAGE}?{query}" for query in (*queries, "compare=previous")]
     paths += ["/v1/boards/closed/entries", "/v1/boards/missing/entries"]
     for path in paths:
         assert (await api.get(path)).status == 401, path

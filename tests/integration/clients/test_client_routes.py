@@ -84,6 +84,19 @@ def write_and_rank(game):
     assert (bob.rank, bob.previous.rank) == (1, 2)
     assert [row.member for row in game.top("b")] == ["bob", "ann"]
     assert game.among("b", ["ann", "zoe"]).missing == ["zoe"]
+    compared = [
+        game.top("b", compare="previous"),
+        game.among("b", ["ann", "bob"], compare=DAY),
+        next(game.live("b", compare=DAY)),
+        *game.read([{"board": "b", "compare": DAY}]),
+        *game.pages("b", limit=1, compare="previous:day"),
+    ]
+    assert [row.compared_rank for page in compared for row in page] == [2, 1] * 5
+    assert {(page.compared.window, page.compared.state) for page in compared} == {
+        (DAY, "certified")
+    }
+    assert game.rank("b", "ann", compare=DAY).compared_rank == 1
+    assert "compare=previous" in game.live_url("b", compare="previous").url
     assert game.rank_of_score("b", 3).rank == 1
     assert [(each.value, each.size) for each in game.groups("b", "team")] == [("red", 1)]
     assert next(game.live("b")).total == 2

@@ -1,0 +1,94 @@
+"""Latency of uncached pages of 100 with `compare`, against a large certified list.
+
+The members of a page are scattered over the whole list, so nearly every row needs another chunk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import product
+from pathlib import Path
+from random import Random
+
+from agent.entry import rfc3339
+from bench import requests, workload
+from bench.figures import Aim, Figure
+from bench.finals import AGENT, BOARD, HOUR_MS, POLL_S, SHARDS, WINDOW, score_rows, start_closing
+from bench.load import Clients, Load, LoadError
+from bench.scale import Scale
+from bench.workload import call
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.latency import until_included
+
+ROUNDS, PAGE_ROWS, ACTIVE_MEMBERS = 3, 100, 100_000
+BATCH_ENTRIES, ROUND_S_MAX = 5_000, 60.0
+PAGE = f"/v1/boards/{BOARD}/entries?limit={PAGE_ROWS}"
+COMPARED = f"{PAGE}&compare={WINDOW}"
+
+
+async def rank_change(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Each round reads new pages, one at a time: without `compare`, with it, and with it again."""
+    active = Random(1).sample(range(scale.population), min(ACTIVE_MEMBERS, scale.population))
+    for shards in (1, SHARDS):
+        async with AsyncExitStack() as stack:
+            agent = await _certified(stack, folder / str(shards), shards, scale.population)
+            await _play(agent, active)
+            cursors, clients = await _cursors(agent), stack.enter_context(Clients())
+            port = agent.port + shards - 1  # with several shards, one that must call shard 0
+            p99s_ms = []
+            for number, path in product(range(ROUNDS), (PAGE, COMPARED, COMPARED)):
+                load = Load(_pages, (path, cursors[number::ROUNDS]), 1, again=False)
+                p99s_ms.append((await clients.drive(load.at(port, ROUND_S_MAX))).p99_ms)
+        plain, first, repeated = (tuple(p99s_ms[at::3]) for at in range(3))
+        name = f"p99 of a page compared with {scale.population:,} rows, shards: {shards}"
+        others = {"repeated": repeated, "without compare": plain}
+        yield Figure(name, "ms", first, Aim(30, at_least=False), others)
+
+
+async def _cursors(agent: LocalAgent) -> list[str]:
+    cursors, page = [], await call(agent.url + PAGE)
+    while page["next"]:
+        cursors.append(page["next"])
+        page = await call(f"{agent.url}{PAGE}&cursor={page['next']}")
+    if len(cursors) < ROUNDS:
+        raise LoadError(f"--players must be more than {ROUNDS * PAGE_ROWS}")
+    return cursors
+
+
+def _pages(path: str, cursors: list[str]) -> list[bytes]:
+    return [requests.http("GET", f"{path}&cursor={cursor}") for cursor in cursors]
+
+
+async def _certified(stack: AsyncExitStack, folder: Path, shards: int, rows: int) -> LocalAgent:
+    """Start an agent with a certified season and an open one, and wait until it is idle."""
+    ring = await workload.start_ring(stack, folder, (AGENT,), settings={"ring": {"shards": shards}})
+    agent, now_ms = ring[AGENT], time.time_ns() // 1_000_000
+    start, middle, end = (rfc3339(now_ms + hours * HOUR_MS) for hours in (-2, -1, 24))
+    windows = [
+        {"name": "season:1", "start": middle, "end": end},
+        {"name": WINDOW, "start": start, "end": middle, "grace": "0s"},
+    ]
+    await call(f"{agent.url}/v1/boards/{BOARD}", "PUT", {"rule": "sum", "windows": windows})
+    await ring.stop(AGENT)
+    await workload.fill_shards(agent, partial(score_rows, [WINDOW], rows))
+    await start_closing(ring)
+    async with asyncio.timeout(2 * workload.START_S):
+        while not (await call(f"{agent.url}/v1/finals"))["finals"]:  # noqa: ASYNC110 -- another process
+            await asyncio.sleep(POLL_S)
+    await call(f"{agent.url}{PAGE}&window={WINDOW}")  # waits for the window's rebuild
+    return agent
+
+
+async def _play(agent: LocalAgent, numbers: list[int]) -> None:
+    entries = [{"member": requests.member(each), "add": at} for at, each in enumerate(numbers, 1)]
+    for start in range(0, len(entries), BATCH_ENTRIES):
+        batch = {"entries": entries[start : start + BATCH_ENTRIES]}
+        await call(f"{agent.url}/v1/boards/{BOARD}/entries", "POST", batch)
+    await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+    page = await call(agent.url + COMPARED)
+    if sum(bool(row.get("compared_rank")) for row in page["entries"]) != PAGE_ROWS:
+        raise LoadError(f"a page lacks compared ranks: {page['compared']}")
