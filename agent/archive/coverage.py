@@ -3,7 +3,8 @@
     _archive/RING/_coverage/AGENT.SHARD.json
 
 A *run* is a period in which the spool missed nothing. A full spool, a lost disk and a disabled
-archive all end it, so every gap is found in one way: the next upload belongs to another run.
+archive all end it, so the next upload belongs to another run. Segments are numbered, so that a
+loss that the agent did not see, such as a deleted file or another store, shows too.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
 class Coverage(msgspec.Struct):
     """Every result accepted from `since_ms` to `until_ms` was uploaded, except within `gaps`.
 
+    sequence: of the last segment that is accounted for.
     has_left: the agent left the ring, and accepted nothing afterwards.
     """
 
@@ -39,12 +41,13 @@ class Coverage(msgspec.Struct):
     until_ms: int = 0
     gaps: list[tuple[int, int]] = []
     has_left: bool = False
+    sequence: int = 0
 
     def extend(self, run: Run, until_ms: int, *, is_intact: bool = True) -> None:
         """Add a run's results up to a time. Unless `is_intact`, some of them were lost."""
         if self.run is None:
             self.since_ms = self.until_ms = run.began_ms
-        elif run != self.run:
+        elif run != self.run and is_intact:
             self._add_gap(run.began_ms)
         if not is_intact:
             self._add_gap(until_ms)

@@ -1,6 +1,7 @@
 """Keeps accepted entries on the local disk until they are uploaded.
 
     run                             the current `Run`; absent while entries are being missed
+    sequence                        the number of the newest segment, even if it was deleted
     SEQUENCE.K-of-N.RANDOM.spool1   a segment: per commit, a line "CRC-32 JSON" of a `Record`
 
 The suffix is the format's version. A segment never changes once it is sealed.
@@ -56,6 +57,7 @@ class Sealed(msgspec.Struct, frozen=True):
     """The paths of the segments with every spooled entry from before `at_ms`, oldest first."""
 
     segments: list[str]
+    last_sequence: int
     run: Run | None
     at_ms: int
 
@@ -78,7 +80,9 @@ class Spool:
         self._run: Run | None = None
         self._file: int | None = None
         self._file_bytes = self.size_bytes = 0
-        self._sequence = max(map(_sequence_of, self._segments()), default=0) + 1
+        self._sequence = max(map(sequence_of, self._segments()), default=0)
+        with suppress(OSError, ValueError):
+            self._sequence = max(self._sequence, int((self._folder / "sequence").read_text()))
         self.problem = ""
         if config.archive.enabled:
             with suppress(OSError, ValueError):
@@ -102,8 +106,9 @@ class Spool:
         """Close the open segment, so that all of them can be uploaded."""
         with self._lock:
             self._close_segment()
-            end, run, now_ms = self._sequence, self._run, self._now_ms()
-        return Sealed([str(it) for it in self._segments() if _sequence_of(it) < end], run, now_ms)
+            last, run, now_ms = self._sequence, self._run, self._now_ms()
+        segments = [str(path) for path in self._segments() if sequence_of(path) <= last]
+        return Sealed(segments, last, run, now_ms)
 
     def resume(self) -> None:
         """Account for deleted segments, and begin a run if there is none."""
@@ -118,15 +123,12 @@ class Spool:
     def _write(self, line: bytes) -> None:
         if self.size_bytes >= (limit := self._config.archive.spool_bytes_max):
             raise OSError(f"the spool has reached archive.spool_bytes_max ({limit:,} bytes)")
-        if self._file is None:
-            self._require_room()
-            self._file = os.open(self._next_segment(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            sync_folder(self._folder)
+        file = self._open_segment() if self._file is None else self._file
         self._file_bytes += len(line)
         self.size_bytes += len(line)
         while line:
-            line = line[os.write(self._file, line) :]
-        sync_file(self._file, data_only=True)
+            line = line[os.write(file, line) :]
+        sync_file(file, data_only=True)
         if self._file_bytes >= SEGMENT_BYTES:
             self._close_segment()
 
@@ -138,10 +140,16 @@ class Spool:
     def _segments(self) -> list[Path]:
         return sorted(self._folder.glob(f"{'[0-9]' * 10}.*{SUFFIX}"))
 
-    def _next_segment(self) -> Path:
-        sequence, self._sequence = self._sequence, self._sequence + 1
+    def _open_segment(self) -> int:
+        self._require_room()
         shard = f"{self._config.served[0]}-of-{self._config.ring.shards}"
-        return self._folder / f"{sequence:010}.{shard}.{secrets.token_hex(8)}{SUFFIX}"
+        name = f"{self._sequence + 1:010}.{shard}.{secrets.token_hex(8)}{SUFFIX}"
+        self._file = os.open(self._folder / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._sequence += 1
+        # Not synced: a stale number only reports a gap where there is none.
+        (self._folder / "sequence").write_text(str(self._sequence))
+        sync_folder(self._folder)
+        return self._file
 
     def _close_segment(self) -> None:
         if self._file is not None:
@@ -175,7 +183,8 @@ class Spool:
             sync_folder(self._folder)
 
 
-def _sequence_of(segment: Path) -> int:
+def sequence_of(segment: Path) -> int:
+    """A segment's number. The first is 1."""
     return int(segment.name.partition(".")[0])
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from agent.archive.coverage import FORMAT, Coverage, coverage_key, coverage_keys, read_coverage
 from agent.archive.objects import HOUR_MS, Result, expire, object_key, pack
-from agent.archive.spool import Accepted, Sealed, read_segment
+from agent.archive.spool import Accepted, Sealed, read_segment, sequence_of
 from agent.backups.bucket import Bucket
 from agent.backups.task_process import bucket_at, serve_task
 from agent.entry import Entry, given_time, load_time_ms, rfc3339
@@ -62,6 +62,8 @@ def upload(bucket: Bucket, task: UploadTask) -> Coverage:
             uploaded.pop(0).unlink()
 
     for path in map(Path, sealed.segments):
+        is_intact &= sequence_of(path) - coverage.sequence in (0, 1)  # a repeat, or the next
+        coverage.sequence = sequence_of(path)
         results = defaultdict[tuple[str, int], list[Result]](list)
         for record in read_segment(path):
             if record is not None:
@@ -78,6 +80,8 @@ def upload(bucket: Bucket, task: UploadTask) -> Coverage:
         if is_intact:  # otherwise the end of its gap is not known yet
             save()
     if sealed.run is not None:
+        is_intact &= coverage.sequence == sealed.last_sequence
+        coverage.sequence = sealed.last_sequence
         coverage.extend(sealed.run, sealed.at_ms, is_intact=is_intact)
         coverage.has_left = task.has_left
     save()

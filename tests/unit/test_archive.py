@@ -3,6 +3,7 @@
 import errno
 import json
 import random
+import shutil
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
@@ -78,14 +79,14 @@ def shard(tmp_path):
 def test_the_formats_of_the_spool_and_the_store_are_frozen(shard):
     folder = shard.folder / "data/archive/0"
     (folder / "run").write_text('[1796040000000,"ab"]')
-    (folder / "0000000007.0-of-1.0123456789abcdef.spool1").write_text(
+    (folder / "0000000001.0-of-1.0123456789abcdef.spool1").write_text(
         '3746bfd1 [[1796040000000,"ab"],1796040000005,[["b","t",[{"member":"ann","add":2,'
         '"at":"2026-11-30T12:59:00+01:00","key":"k","board":"b"}],{"0":1796040000001}]]]\n'
     )
     shard.restart()
     shard.upload()
     ring = shard.folder / "store/_archive/r"
-    stored = ring / "b/2026-11-30T12/eu.0000000007.0-of-1.0123456789abcdef.jsonl.zst"
+    stored = ring / "b/2026-11-30T12/eu.0000000001.0-of-1.0123456789abcdef.jsonl.zst"
     assert zstandard.decompress(stored.read_bytes()) == (
         b'{"accepted_at":"2026-11-30T12:00:00.005Z","board":"b","member":"ann","add":2,'
         b'"score":null,"actor":null,"present":null,"at":"2026-11-30T11:59:00.000Z","key":"k",'
@@ -101,6 +102,7 @@ def test_the_formats_of_the_spool_and_the_store_are_frozen(shard):
         "until_ms": NOON_MS + 20,
         "gaps": [],
         "has_left": False,
+        "sequence": 1,
     }
     assert ring_objects(shard.bucket, None) == {}
 
@@ -147,6 +149,32 @@ def test_a_full_spool_records_a_gap_also_across_a_restart(shard):
     shard.upload()
     assert (shard.scores(), shard.gaps()) == ([kept, last], [(kept, resumed, "lost")])
     assert shard.gaps(from_ms=last) == []
+
+
+@pytest.mark.parametrize("loss", ["segments", "store", "snapshot"])
+@pytest.mark.parametrize("later_writes", [0, 1])
+def test_a_loss_that_the_agent_did_not_see_is_a_gap(shard, loss, later_writes):
+    data, copy = shard.folder / "data", shard.folder / "copy"
+    shutil.copytree(data, copy)
+    for _ in range(2):
+        lost = shard.write()
+        shard.upload()
+    if loss == "store":
+        shard.bucket = bucket_at(str(shard.folder / "another"))
+    else:
+        lost = shard.write()
+        Path(*shard.spool.seal().segments).unlink()
+    if loss == "snapshot":
+        shutil.rmtree(data)
+        copy.rename(data)
+    shard.restart()
+    for _ in range(later_writes):
+        shard.write()
+    shard.upload()
+    shard.upload()
+    ((first, last, _),) = shard.gaps()
+    assert lost not in shard.scores()
+    assert first < lost < last
 
 
 def test_the_spool_leaves_the_disk_reserve(shard, monkeypatch):
