@@ -40,6 +40,7 @@ COMMANDS = {
         "disqualify": ("disqualify.disqualify", "Remove a member from one window, or undo that."),
         "bans": ("bans.bans", "List active bans."),
         "disqualifications": ("disqualify.disqualifications", "List disqualifications."),
+        "jumps": ("jumps.jumps", "List top members that far exceed their own history."),
         "results": ("results.results", "List a member's stored results."),
         "archive": ("archive.archive", "Search the archive of all accepted results."),
         "retract": ("results.retract", "Permanently retract one result."),

@@ -8,6 +8,7 @@ from agent.api.http.route import Query
 from agent.api.page_cache import PAGE_ENTRIES_MAX
 from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import is_position
+from agent.service.jumps import HISTORY_DEFAULT, HISTORY_MAX
 
 WINDOW = Query(
     "window",
@@ -102,6 +103,15 @@ COMPARE = Query(
     "Add each row's rank in this certified window as `compared_rank`: a window ID, `previous:NAME`,"
     " or `previous` for the window before the one that is read.",
     least=1,
+)
+JUMP_RULE = (
+    Query("history", "integer", "Number of earlier windows.", HISTORY_DEFAULT, 1, HISTORY_MAX),
+    Query(
+        "percent",
+        "integer",
+        "Least improvement to flag; default 200, or 25 if lower is better.",
+        least=1,
+    ),
 )
 EXACT = Query(
     "exact",

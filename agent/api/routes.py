@@ -37,6 +37,7 @@ from agent.api.queries import (
     GENERATION,
     GROUP,
     GROUP_OF,
+    JUMP_RULE,
     KEEP_DATA,
     KEY_CODES,
     LIMIT,
@@ -98,6 +99,7 @@ from agent.service import (
     explain,
     groups,
     imports,
+    jumps,
     leagues,
     outliers,
     profiles,
@@ -594,6 +596,13 @@ _PROFILES = (
 )
 
 _MODERATION = (
+    Route(
+        "GET",
+        "/v1/boards/{board}/jumps",
+        jumps.list_jumps,
+        query=(WINDOW, *JUMP_RULE, OFFSET, LIMIT, AFTER, MAX_LAG, PROFILES),
+        codes=RANK_CODES,
+    ),
     Route(
         "GET",
         "/v1/boards/{board}/outliers",

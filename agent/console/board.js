@@ -8,6 +8,7 @@ import { CertifiedResult, Final } from "./final.js";
 import { Friends } from "./friends.js";
 import { GroupPicker } from "./groups.js";
 import { html, useRef, useState } from "./html.js";
+import { Jumps } from "./jumps.js";
 import { Tiers, leaguesOf } from "./league.js";
 import { Outliers } from "./outliers.js";
 import { Card, ForGood, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
@@ -101,6 +102,8 @@ export function Board({ name, options, caller }) {
     ${member && html`<p><button class="quiet" onClick=${() => show({ member: "" })}>← top ranks</button></p>`}
     ${leaguesOf(definition).map((league) => html`<${Card} key=${`league ${league.name}`} title=${`Tiers of ${league.name}`}>
       <${Tiers} view=${view} league=${league} /><//>`)}
+    ${(final || closesAt) && html`<${Card} key="jumps" title="Sudden jumps">
+      <${Jumps} key=${window} view=${view} stamp=${stamp} disqualify=${mayChange && disqualify} /><//>`}
     ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" cardRef=${disqualifyCard}
       title="Disqualify or reinstate">
       ${member

@@ -22,7 +22,7 @@ const queryOf = ({ group, version }) =>
 const groupLinks = ({ board, window, version }) => (group) => boardLink(board, { window, group, version });
 
 // An erased member has no ID to disqualify.
-const actionColumn = (disqualify) => ["action", ({ member, banned }) => {
+export const actionColumn = (disqualify) => ["action", ({ member, banned }) => {
   const label = banned ? "Review" : "Disqualify";
   return member !== null && html`<button class="quiet small" aria-label=${`${label} ${member}`}
     onClick=${() => disqualify(member)}>${label}</button>`;

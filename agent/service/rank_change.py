@@ -9,18 +9,21 @@ from typing import Protocol
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals.protocol import certifiable
 from agent.boards.groupings import find_grouping
 from agent.boards.windows.series import PREVIOUS
 from agent.crdt.group import tier_of_division
 from agent.entry import name_bytes
-from agent.errors import Malformed, NotFound, Unavailable
+from agent.errors import NotFound, Unavailable
 from agent.service.answers import ComparedWindow
-from agent.service.finals.past_results import PastResult, past_results
+from agent.service.finals.past_results import (
+    PastResult,
+    check_history,
+    earlier_windows,
+    past_results,
+)
 from agent.service.services import RankServices
 
 PRECEDING = "previous"
-HISTORY_HINT = "only certified hours, days, weeks, months and seasons have a history"
 
 
 class _Row(Protocol):
@@ -71,9 +74,7 @@ def _window_id(placed: BoardWindow, compare: str, now_ms: int) -> str | None:
     name_bytes(compare, "compare")
     board, series = placed.board, placed.counted.series
     if compare == PRECEDING or series.endless:
-        check_history(placed, "compare")
-        before = series.before(placed.window) if series.repeats else None
-        return None if before is None else before.id
+        return next(iter(earlier_windows(placed, 1, "compare")), None)
     try:
         window = board.resolve(compare, now_ms)
     except NotFound:
@@ -83,13 +84,6 @@ def _window_id(placed: BoardWindow, compare: str, now_ms: int) -> str | None:
         return compare  # a season keeps its final standings after it has left the definition
     check_history(board.place(window), "compare")
     return window.id
-
-
-def check_history(placed: BoardWindow, field: str) -> None:
-    """Raise Malformed if windows of this kind are never certified."""
-    if placed.slides or not certifiable(placed):
-        detail = f"{placed.window.name!r} of board {placed.board.name!r} has no history"
-        raise Malformed(detail, field=field, hint=HISTORY_HINT)
 
 
 def _in_group(

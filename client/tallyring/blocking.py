@@ -208,6 +208,7 @@ class Client(Blocking[AsyncClient]):
 
     explain = waits(AsyncClient.explain)
     outliers = waits(AsyncClient.outliers)
+    jumps = waits(AsyncClient.jumps)
     ban = waits(AsyncClient.ban)
     unban = waits(AsyncClient.unban)
     ban_status = waits(AsyncClient.ban_status)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from tallyring.answers import Value, Written
+from tallyring.answers import Profile, Value, Written
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,6 +116,42 @@ class Outliers:
     includes_after: bool = True
 
     def __iter__(self) -> Iterator[Outlier]:
+        return iter(self.entries)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Jump:
+    """A member whose score is `percent` better than its earlier `best`, or that is `new`."""
+
+    rank: int
+    member: str
+    score: Value
+    new: bool
+    best: Value | None
+    best_window: str | None
+    percent: int | None
+    banned: bool = False
+    profile: Profile | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Jumps:
+    """An iterable page of jumps and new members. It is empty if there is no `history`."""
+
+    board: str
+    window: str
+    version: int | None
+    history: Sequence[str]
+    percent: int
+    reviewed: int
+    members: int
+    flagged: int
+    total: int
+    offset: int
+    entries: Sequence[Jump]
+    includes_after: bool = True
+
+    def __iter__(self) -> Iterator[Jump]:
         return iter(self.entries)
 
 

@@ -13,8 +13,9 @@ from typing import NamedTuple, cast
 
 from cachetools import LRUCache
 
-from agent.boards.catalog import Board
-from agent.errors import Unavailable
+from agent.boards.catalog import Board, BoardWindow
+from agent.boards.finals.protocol import certifiable
+from agent.errors import Malformed, Unavailable
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.service.finals.list_reads import read_list
@@ -24,6 +25,7 @@ from agent.store.lists.list_file import ListReader
 
 LOOKUP_MEMBERS_MAX = 250
 RESULTS_CACHED = 50_000  # a miss decompresses a whole chunk
+HISTORY_HINT = "only certified hours, days, weeks, months and seasons have a history"
 
 
 class PastResult(NamedTuple):
@@ -60,6 +62,31 @@ class _State:
 SHARD_PAST = ShardCall[_Lookup, PastResults | None](
     "past_results", _Lookup, PastResults | None, is_read=True
 )
+
+
+def check_history(placed: BoardWindow, field: str) -> None:
+    """Raise Malformed if windows of this kind are never certified."""
+    if placed.slides or not certifiable(placed):
+        detail = f"{placed.window.name!r} of board {placed.board.name!r} has no history"
+        raise Malformed(detail, field=field, hint=HISTORY_HINT)
+
+
+def earlier_windows(placed: BoardWindow, count: int, field: str) -> list[str]:
+    """The IDs of up to `count` preceding windows, newest first. Raises as `check_history`.
+
+    A season that does not repeat is preceded by the board's other such seasons.
+    """
+    check_history(placed, field)
+    series, windows = placed.counted.series, [placed.window]
+    if series.repeats:
+        while len(windows) <= count and (before := series.before(windows[-1])):
+            windows.append(before)
+    else:
+        singles = (each.series for each in placed.board.counted if not each.series.repeats)
+        seasons = filter(None, (each.window(each.name) for each in singles if not each.endless))
+        ended = (each for each in seasons if each.end_ms <= placed.window.start_ms)
+        windows += sorted(ended, key=lambda each: -each.end_ms)[:count]
+    return [window.id for window in windows[1:]]
 
 
 async def past_results(

@@ -8,13 +8,14 @@ from datetime import datetime
 from tallyring.answers import Written, answer
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
-from tallyring.methods.base import BaseClient, given
+from tallyring.methods.base import BaseClient, flag, given
 from tallyring.moderation import (
     Ban,
     BanWritten,
     Disqualified,
     Erasure,
     Explanation,
+    Jumps,
     ListedDisqualification,
     Outliers,
 )
@@ -49,6 +50,29 @@ class ModerationMethods(BaseClient):
         path = path_of("boards", board, "outliers")
         query = {"window": window, "limit": limit, "offset": offset}
         return answer(Outliers, await self._read(after, "GET", path, query))
+
+    async def jumps(
+        self,
+        board: str,
+        *,
+        window: str | None = None,
+        history: int | None = None,
+        percent: int | None = None,
+        limit: int = 100,
+        offset: int = 0,
+        profiles: bool = False,
+        after: Written | str | None = None,
+    ) -> Jumps:
+        """A page of the top 1,000 members that far exceed their own certified scores, or are new.
+
+        Args:
+            history: the number of earlier windows; by default 8.
+            percent: the least improvement to flag; by default 200, or 25 if lower is better.
+        """
+        path = path_of("boards", board, "jumps")
+        query = {"window": window, "history": history, "percent": percent}
+        query |= {"limit": limit, "offset": offset, "profiles": flag(profiles)}
+        return answer(Jumps, await self._read(after, "GET", path, query))
 
     async def ban(
         self,

@@ -1,7 +1,8 @@
-// Made by `make typescript` from 6b1d24eafebf9716
+// Made by `make typescript` from 36081514a05922fe
 import { CorrectionMethods } from "./corrections.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
+export type Jumps<S = number> = Scored<Schemas["JumpsAnswer"], S> & Read;
 export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
 export type Ban = Schemas["BanAnswer"];
 /** The result of setting or lifting a ban. Pass it as `after` like any other write. */
@@ -26,6 +27,16 @@ export declare class ModerationMethods extends CorrectionMethods {
         limit?: number;
         offset?: number;
     }): Promise<Outliers<S>>;
+    /** A page of the top 1,000 members that far exceed their own certified scores, or are new. */
+    jumps<S = number>(board: string, given?: Reading & {
+        /** The number of earlier windows; by default 8. */
+        history?: number;
+        /** The least improvement to flag; by default 200, or 25 if lower is better. */
+        percent?: number;
+        limit?: number;
+        offset?: number;
+        profiles?: boolean;
+    }): Promise<Jumps<S>>;
     /** Hide a member on one board, or by default on all. Its scores are kept. */
     ban(member: string, given?: OnBoard & Schemas["BanRequest"]): Promise<BanWritten>;
     /** Lift a member's ban on one board, or by default its global ban. */

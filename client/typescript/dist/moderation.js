@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6b1d24eafebf9716
+// Made by `make typescript` from 36081514a05922fe
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";
@@ -13,6 +13,12 @@ export class ModerationMethods extends CorrectionMethods {
     async outliers(board, given = {}) {
         const query = { window: given.window, limit: given.limit, offset: given.offset };
         return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
+    }
+    /** A page of the top 1,000 members that far exceed their own certified scores, or are new. */
+    async jumps(board, given = {}) {
+        const { window, history, percent, limit, offset, profiles } = given;
+        const query = { window, history, percent, limit, offset, profiles };
+        return this.transport.read(given, "GET", path("boards", board, "jumps"), { query });
     }
     /** Hide a member on one board, or by default on all. Its scores are kept. */
     async ban(member, given = {}) {

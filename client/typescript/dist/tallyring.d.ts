@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5f850888210c1870
+// Made by `make typescript` from a967104ec71ff34e
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -19,7 +19,7 @@ export type { Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
-export type { Ban, BanWritten, Disqualified, Erasure, Explanation, ListedDisqualification, Outliers, } from "./moderation.js";
+export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Jumps, ListedDisqualification, Outliers, } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";

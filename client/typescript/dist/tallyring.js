@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5f850888210c1870
+// Made by `make typescript` from a967104ec71ff34e
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -5,6 +5,7 @@ import { path } from "./transport.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
+export type Jumps<S = number> = Scored<Schemas["JumpsAnswer"], S> & Read;
 export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;
 export type Ban = Schemas["BanAnswer"];
 /** The result of setting or lifting a ban. Pass it as `after` like any other write. */
@@ -34,6 +35,24 @@ export class ModerationMethods extends CorrectionMethods {
   ): Promise<Outliers<S>> {
     const query = { window: given.window, limit: given.limit, offset: given.offset };
     return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
+  }
+
+  /** A page of the top 1,000 members that far exceed their own certified scores, or are new. */
+  async jumps<S = number>(
+    board: string,
+    given: Reading & {
+      /** The number of earlier windows; by default 8. */
+      history?: number;
+      /** The least improvement to flag; by default 200, or 25 if lower is better. */
+      percent?: number;
+      limit?: number;
+      offset?: number;
+      profiles?: boolean;
+    } = {},
+  ): Promise<Jumps<S>> {
+    const { window, history, percent, limit, offset, profiles } = given;
+    const query = { window, history, percent, limit, offset, profiles };
+    return this.transport.read(given, "GET", path("boards", board, "jumps"), { query });
   }
 
   /** Hide a member on one board, or by default on all. Its scores are kept. */

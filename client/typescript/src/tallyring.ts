@@ -25,6 +25,7 @@ export type {
   Disqualified,
   Erasure,
   Explanation,
+  Jumps,
   ListedDisqualification,
   Outliers,
 } from "./moderation.js";

@@ -131,6 +131,8 @@ test("final standings", async () => {
 });
 
 test("moderation", async () => {
+  const jumps = await game.jumps("b", { history: 1, percent: 50, after: await game.add("b", "dee", 6) });
+  assert.deepEqual(jumps.entries.map((row) => [row.member, row.best, row.percent]), [["dee", 3, 100]]);
   const board = "coins";
   await game.define(board, { rule: "sum" });
   const honest = Array.from({ length: 30 }, (_, n) => ({ board, member: `m${n}`, add: n }));

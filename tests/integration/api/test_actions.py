@@ -214,6 +214,7 @@ async def use_finals(call):
     assert (await call("show_final", **day, cached={final.tag})).page is None
     assert (await call("show_final_member", **day, member=FAR)).rank == 2
     assert [each.hash for each in (await call("list_finals", board="daily")).finals] == [final.tag]
+    assert (await call("list_jumps", **day)).reviewed == 2
     assert (await call("show_late", **day)).hash == final.tag
     assert (await call("list_windows", board="daily")).windows[-1].final.hash == final.tag
     export = await call("export_final", **day)

@@ -148,6 +148,8 @@ def finals(game):
 
 
 def moderation(game):
+    (jump,) = game.jumps("b", history=1, percent=50, after=game.add("b", "dee", 6))
+    assert (jump.member, jump.best, jump.best_window, jump.percent) == ("dee", 3, DAY, 100)
     game.define("coins", rule="sum")
     honest = [Entry("coins", f"m{n}", add=n) for n in range(30)]
     written = game.write(Entry("coins", "eve", add=9_000, key="hack"), *honest)
