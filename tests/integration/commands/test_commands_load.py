@@ -51,6 +51,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["final", "show", "laps", DAY],
             ["final", "late", "laps", DAY],
             ["finals"],
+            ["jumps", "laps"],
             ["among", "laps", "ann", "bob"],
             ["groups", "wins", "clan"],
             ["certify", "laps", DAY, "--revise", "--dry-run"],
@@ -93,6 +94,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["tier", "export", "xp", "l", f"--output={tiers}", url],
             ["backup", backup, f"--config={a.config}"],
             ["backups", "list", str(tmp_path)],
+            ["archive", "find", "laps", "ann", f"--backups={tmp_path}", url],
             ["ring", "init", f"--config={c.config}"],
             ["ring", "rotate-secret", secret, "--step=add", "--dry-run", url],
             ["final", "show", "laps", DAY, f"--output={final}", url],
@@ -106,9 +108,10 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
         assert await loads(*of_files) == OF_FILES
         its_own = ["import", "--quarantine", backup, url]  # which the ring reads by itself
         split = ["ring", "split", f"--config={c.config}"]  # of a ring that has no shards
-        assert await loads(its_own, split, refused=True) == OF_FILES
+        unarchived = ["archive", "check", url]
+        assert await loads(its_own, split, unarchived, refused=True) == OF_FILES
 
-        others = *alone, overruled, split, its_own
+        others = *alone, overruled, split, its_own, unarchived
         lines = [" ".join([*each, ""]) for each in (*others, *by_api, *of_files)]
         names = {path.removeprefix("tallyring ") for path in answering(main)}
         assert {n for n in names if not any(f"{n} " in line for line in lines)} == LONG_RUNNING
