@@ -7,7 +7,14 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import cli_session, history, interface, outboxes, record_prizes
+from tests.compatibility import (
+    cli_session,
+    history,
+    interface,
+    outboxes,
+    record_archive,
+    record_prizes,
+)
 from tests.compatibility.agent_process import RELEASES, Agent, archive, wait_for
 
 
@@ -50,6 +57,8 @@ def main(name, source_tree):
     outboxes.record(tree, target)
     if (tree / "client/tallyring/consumer.py").exists():  # as old as leagues and backup manifests
         record_prizes.record(tree, target)
+    if (tree / "agent/archive").exists():
+        record_archive.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
