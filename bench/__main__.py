@@ -24,7 +24,7 @@ from bench.expiry import expiry, maintenance
 from bench.figures import Figure, show
 from bench.finals import finals
 from bench.footprint import footprint
-from bench.game import game
+from bench.game import DEFAULT_SYSTEMS, FIRST_RATES, game, parse_systems
 from bench.groups import groups as groupings
 from bench.history import history
 from bench.imports import imports
@@ -38,7 +38,7 @@ from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
 from bench.rewind import rewind
-from bench.scale import DAILY, FULL, QUICK, Scale
+from bench.scale import DAILY, FULL, QUICK, SEARCH_ROUNDS, Scale
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
@@ -84,9 +84,7 @@ async def run(
                 figures.append(figure)
 
 
-def main() -> int:
-    """Run the command; the exit code says only whether it ran."""
-    log_warnings_only()
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="shorter rounds; 100,000 members")
     parser.add_argument(
@@ -113,10 +111,37 @@ def main() -> int:
     parser.add_argument(
         "--serial", action="store_true", help="game: only CPU per request, one at a time"
     )
+    parser.add_argument(
+        "--systems",
+        type=parse_systems,
+        metavar="NAME[=RATE],...",
+        help=f"game: any of {', '.join(FIRST_RATES)}, each with its first rate;"
+        f" default {','.join(DEFAULT_SYSTEMS)}",
+    )
+    parser.add_argument(
+        "--search-rounds",
+        type=int,
+        default=SEARCH_ROUNDS,
+        metavar="COUNT",
+        help="game: short rounds per system; 0 runs only the long rounds, from the first rates",
+    )
+    parser.add_argument(
+        "--sustain",
+        type=float,
+        metavar="SECONDS",
+        help="game: length of a long round; default 300; 0 reports the short rounds' rates",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
         "groups", nargs="*", metavar="GROUP", help=f"only these: {', '.join(GROUPS)}"
     )
+    return parser
+
+
+def main() -> int:
+    """Run the command; the exit code says only whether it ran."""
+    log_warnings_only()
+    parser = _parser()
     options = parser.parse_args()
     unknown = set(options.groups) - set(GROUPS)
     if unknown:
@@ -133,7 +158,14 @@ def main() -> int:
         regions=options.regions,
         rate=options.rate,
         serial=options.serial,
+        systems=options.systems,
+        search_rounds=options.search_rounds,
+        sustain_s=options.sustain,
     )
+    if scale.search_rounds < 0 or (scale.sustain_s or 0) < 0:
+        parser.error("--search-rounds and --sustain must not be negative")
+    if scale.search_rounds == 0 == scale.sustain_s:
+        parser.error("--search-rounds and --sustain cannot both be 0")
     if scale.rate is not None and scale.rate < 10:
         parser.error("--rate must be at least 10")
     if scale.serial and (scale.rate or scale.regions > 1):

@@ -30,7 +30,7 @@ WRITE, TOP, RANK, AGE = "write", "top-100 page", "rank with neighbors", "rank ag
 RESULTS_PER_WRITE, READS_PER_RESULT = 4, 3.5
 PER_RESULT = {WRITE: 1 / RESULTS_PER_WRITE, TOP: READS_PER_RESULT / 2, RANK: READS_PER_RESULT / 2}
 P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000}
-CONNECTIONS = 64  # per region
+CONNECTIONS = 64  # per port
 MARKER_S = 0.05  # between writes that include a new member, whose rank age is measured
 POLL_S = 0.02  # between looks for those members in Valkey; the resolution of rank age
 BACKLOG_S_MAX = 2.0  # a request that waits this long for a connection ends the round
@@ -43,11 +43,16 @@ _MEMBER = requests.MEMBER.encode()
 
 
 class Target(NamedTuple):
-    """A region's HTTP port, and the Valkey port and sorted set in which its ranks appear."""
+    """A region's HTTP ports, and the Valkey port and sorted set in which its ranks appear."""
 
-    port: int
+    write_port: int
+    read_port: int
     valkey_port: int
     key: str
+
+    def port_of(self, kind: str) -> int:
+        """Return the port that serves a kind of request."""
+        return self.write_port if kind == WRITE else self.read_port
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +60,7 @@ class Mix:
     """One round. Player n writes and reads in region n modulo the number of targets.
 
     stop_file: the round ends early when this file exists.
-    gives_up: it also ends once so many requests were slow that it cannot hold.
+    gives_up: it also ends once it cannot hold, because a request failed or too many were slow.
     """
 
     targets: tuple[Target, ...]
@@ -84,11 +89,12 @@ class Sample(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Played:
-    """The samples of a round by kind, and the client's own CPU time."""
+    """The samples of a round by kind, the client's own CPU time, and the first error response."""
 
     samples: dict[str, list[Sample]]
     began_s: float = 0.0
     client_cpu_s: float = 0.0
+    first_error: str = ""
 
     def between(self, first_s: float, last_s: float = inf) -> Played:
         """Return the samples of an interval."""
@@ -161,14 +167,22 @@ def serial_requests(kind: str, players: int) -> Iterable[bytes]:
 
 
 @dataclass(slots=True)
+class _Pool:
+    """The client's connections to one port."""
+
+    idle: deque[socket.socket]
+    waiting: deque[_Call] = field(default_factory=deque)  # for an idle connection
+
+
+@dataclass(slots=True)
 class _Region:
     """The client's connections to one region."""
 
     players: range
     key: str
-    idle: deque[socket.socket]
+    writes: _Pool
+    reads: _Pool  # the same one if a single port serves both
     valkey: socket.socket
-    waiting: deque[_Call] = field(default_factory=deque)  # for an idle connection
     unranked: dict[bytes, float] = field(default_factory=dict)  # marker -> its acknowledgement
     polled: list[bytes] = field(default_factory=list)  # the markers of the open ZMSCORE
     reply: bytes = b""
@@ -176,7 +190,7 @@ class _Region:
 
 @dataclass(slots=True)
 class _Call:
-    region: _Region
+    pool: _Pool
     kind: str
     planned_s: float
     request: bytes
@@ -192,6 +206,7 @@ class _Round:
         self._calls: dict[socket.socket, _Call] = {}
         self._polls: dict[socket.socket, _Region] = {}
         self._marker_s = 0.0
+        self.first_error = ""
         self._slow = dict.fromkeys(PER_RESULT, 0)
         self.samples: dict[str, list[Sample]] = {kind: [] for kind in P99_LIMITS_MS}
 
@@ -209,7 +224,8 @@ class _Round:
             if poll_s <= now_s:
                 poll_s = now_s + POLL_S
                 self._poll()
-                is_over = self._abandon_backlog(now_s) or (mix.gives_up and mix.is_lost(self._slow))
+                is_lost = mix.gives_up and (self.first_error or mix.is_lost(self._slow))
+                is_over = self._abandon_backlog(now_s) or is_lost
                 if is_over or (mix.stop_file and mix.stop_file.exists()):
                     end_s = min(end_s, now_s)
                 if now_s > end_s + DRAIN_S_MAX:
@@ -237,12 +253,13 @@ class _Round:
             self._marker_s = planned_s + MARKER_S
             marker = _marker(self._random)
         request = request_of(kind, self._random, region.players, marker)
-        region.waiting.append(_Call(region, kind, planned_s, request, marker))
-        self._send(region)
+        pool = region.writes if kind == WRITE else region.reads
+        pool.waiting.append(_Call(pool, kind, planned_s, request, marker))
+        self._send(pool)
 
-    def _send(self, region: _Region) -> None:
-        if region.waiting and region.idle:
-            connection, call = region.idle.popleft(), region.waiting.popleft()
+    def _send(self, pool: _Pool) -> None:
+        if pool.waiting and pool.idle:
+            connection, call = pool.idle.popleft(), pool.waiting.popleft()
             self._calls[connection] = call
             connection.sendall(call.request)
 
@@ -255,12 +272,15 @@ class _Round:
         latency_s = now_s - call.planned_s if succeeded else inf
         self.samples[call.kind].append(Sample(call.planned_s, latency_s))
         self._slow[call.kind] += latency_s * 1_000 > P99_LIMITS_MS[call.kind]
+        if not (succeeded or self.first_error):
+            body = call.response.partition(b"\r\n\r\n")[2]
+            self.first_error = f"{call.kind}: {body.decode(errors='replace').strip()}"
         if call.marker and succeeded:
             for region in self._regions:
                 region.unranked[call.marker] = now_s
         del self._calls[connection]
-        call.region.idle.append(connection)
-        self._send(call.region)
+        call.pool.idle.append(connection)
+        self._send(call.pool)
 
     def _poll(self) -> None:
         for region in self._regions:
@@ -287,16 +307,17 @@ class _Round:
         del self._polls[region.valkey]
 
     def _abandon_backlog(self, now_s: float) -> bool:
-        """Fail the unsent requests of overloaded regions; returns whether there were any."""
+        """Fail the unsent requests of overloaded ports; returns whether there were any."""
         overloaded = [
-            region
+            pool
             for region in self._regions
-            if region.waiting and now_s - region.waiting[0].planned_s > BACKLOG_S_MAX
+            for pool in (region.writes, region.reads)
+            if pool.waiting and now_s - pool.waiting[0].planned_s > BACKLOG_S_MAX
         ]
-        for region in overloaded:
-            for call in region.waiting:
+        for pool in overloaded:
+            for call in pool.waiting:
                 self.samples[call.kind].append(Sample(call.planned_s, inf))
-            region.waiting.clear()
+            pool.waiting.clear()
         return bool(overloaded)
 
 
@@ -313,11 +334,14 @@ def play(mix: Mix) -> Played:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return connection
 
+        ports = {port for target in mix.targets for port in (target.write_port, target.read_port)}
+        pools = {port: _Pool(deque(connect(port) for _ in range(CONNECTIONS))) for port in ports}
         regions = [
             _Region(
                 range(home, mix.players, len(mix.targets)),
                 target.key,
-                deque(connect(target.port) for _ in range(CONNECTIONS)),
+                pools[target.write_port],
+                pools[target.read_port],
                 connect(target.valkey_port),
             )
             for home, target in enumerate(mix.targets)
@@ -326,4 +350,4 @@ def play(mix: Mix) -> Played:
         stack.callback(gc.enable)
         round_, began_s, cpu_s = _Round(mix, regions), time.monotonic(), time.process_time()
         round_.run(began_s)
-        return Played(round_.samples, began_s, time.process_time() - cpu_s)
+        return Played(round_.samples, began_s, time.process_time() - cpu_s, round_.first_error)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+
+SEARCH_ROUNDS = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +22,9 @@ class Scale:
     regions: int = 1  # game
     rate: int | None = None  # groups with a mix: this many results per second
     serial: bool = False  # game: only the CPU time of requests that are sent one at a time
+    systems: Mapping[str, int | None] | None = None  # game: those to run, with their first rates
+    search_rounds: int = SEARCH_ROUNDS  # game: short rounds per system
+    sustain_s: float | None = None  # game: the length of a long round
 
 
 FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000, final_rows=10_000_000)

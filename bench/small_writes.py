@@ -23,7 +23,7 @@ from bench.usage import suspended
 PLAYERS_MAX = 30_000
 ORDINARY_RATE, HIGH_RATE = 200, 1_000  # results per second; sizing needs the cost near capacity
 TURN = 35  # in multiples of `Scale.seconds`; by default it spans a flush
-RATIO_AIM = Aim(2.5, at_least=False)
+RATIO_AIM = Aim(2.3, at_least=False)
 COPY_COST = f"CPU per result and further region at {HIGH_RATE} results/s"
 
 

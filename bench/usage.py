@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 import psutil
+
+STOLEN_SHARE_MAX = 0.01  # of one core
 
 
 class Usage(NamedTuple):
@@ -19,6 +22,21 @@ class Usage(NamedTuple):
     def per(self, results: int, before: Usage) -> Usage:
         """Return the increase since `before`, per result."""
         return Usage(*((now - then) / results for now, then in zip(self, before, strict=True)))
+
+
+class StolenTime:
+    """Measures the CPU time that the hypervisor gives to other machines from now on."""
+
+    def __init__(self) -> None:
+        self._began_s, self._stolen_s = time.monotonic(), psutil.cpu_times().steal
+
+    def mark(self) -> str:
+        """Return a warning, or an empty string if too little was stolen to affect a p99."""
+        stolen_s = psutil.cpu_times().steal - self._stolen_s
+        elapsed_s = time.monotonic() - self._began_s
+        if stolen_s <= STOLEN_SHARE_MAX * elapsed_s:
+            return ""
+        return f"STOLEN: {stolen_s:.2f} s of CPU time in {elapsed_s:.0f} s"
 
 
 def usage_of(pid: int) -> Usage:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import json
+from argparse import ArgumentTypeError
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 
-from bench import mix, requests
+from bench import mix, requests, usage
 from bench.figures import Aim, Figure
-from bench.game import SEARCH_ROUNDS
+from bench.game import compared, parse_systems
 from bench.load import Clients, Load, LoadError
 from bench.rate_search import RateSearch
+from bench.scale import SEARCH_ROUNDS
 
 
 def test_a_ratio_is_the_median_of_the_rounds() -> None:
@@ -105,3 +108,31 @@ def test_a_round_holds_within_the_p99_limits_and_without_failures(kind, latencie
 )
 def test_a_long_round_is_lost_once_a_hundredth_of_its_requests_were_slow(kind, slow, is_lost):
     assert mix.Mix((), 1, results_per_s=100, seconds=300).is_lost({kind: slow}) is is_lost
+
+
+def test_systems_have_optional_first_rates():
+    assert parse_systems("reader=900,service") == {"reader": 900, "service": None}
+    for text in ("", "readers", "agent=", "agent=9", "agent=fast"):
+        with pytest.raises(ArgumentTypeError):
+            parse_systems(text)
+
+
+def test_each_layout_is_judged_by_its_own_ratio_to_the_service():
+    aims = {"reader": Aim(1.5), "agent": Aim(0.9)}
+    rates = {"reader": [600], "agent": [300], "service": [400]}
+    judged = [(each.judged, each.document()["met"]) for each in compared("", "", rates, aims)]
+    assert judged == [(1.5, True), (0.75, False)]
+    for system, values in rates.items():
+        (alone,) = compared("", "", {system: values}, aims)
+        assert (alone.middle, alone.aim, alone.beside) == (values[0], None, {})
+
+
+@pytest.mark.parametrize(("stolen_s", "is_marked"), [(0.0, False), (2.9, False), (3.1, True)])
+def test_a_round_with_stolen_cpu_time_is_marked(monkeypatch, stolen_s, is_marked):
+    times = SimpleNamespace(now_s=50.0, steal=7.0)
+    monkeypatch.setattr(usage, "psutil", SimpleNamespace(cpu_times=lambda: times))
+    monkeypatch.setattr(usage, "time", SimpleNamespace(monotonic=lambda: times.now_s))
+    stolen = usage.StolenTime()
+    times.now_s += 300
+    times.steal += stolen_s
+    assert bool(stolen.mark()) is is_marked
