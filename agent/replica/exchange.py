@@ -366,14 +366,18 @@ def _heard_vector(view: PeerView, message: Request | Reply) -> PeerView:
 
 
 def vector_of(message: Request | Reply, view: PeerView) -> VersionVector | None:
-    """The sender's version vector; None where its message builds on one that is not known here."""
+    """The sender's version vector; None if its message builds on one that is not known here.
+
+    The known vector may be newer than the message's base, after an exchange in the other direction.
+    Vectors only grow, so the changes apply to it as well, and the digest verifies the result.
+    """
     if view.boot == message.sender.boot and view.digest == message.digest:
         return view.vv
     if message.vv is None:
         return None
     if not message.base:
         return message.vv
-    if view.boot != message.sender.boot or view.digest != message.base or view.vv is None:
+    if view.boot != message.sender.boot or view.vv is None:
         return None
     vv = vv_join(view.vv, message.vv)
     return vv if vv_digest(vv) == message.digest else None

@@ -220,6 +220,23 @@ def test_a_vector_that_grew_is_told_by_what_is_new() -> None:
     assert exchange.vector_of(wrong, exchange.heard_request(PeerView(), request)) is None
 
 
+def test_vector_is_understood_after_an_exchange_in_the_other_direction() -> None:
+    eu, us = Snapshot(vv={1: 1, 3: 7}), Snapshot(vv={2: 1})
+    request = request_of(eu, PeerView())
+    view_of_eu = exchange.heard_request(PeerView(), request)
+    view_of_us = exchange.heard_reply(PeerView(), request, reply_of(us, request, view_of_eu))
+    eu.vv = {1: 2, 3: 7}
+    reverse = exchange.build_request(us, US, EU.log, view_of_eu, {}, LIMITS)
+    view_of_us = exchange.heard_request(view_of_us, reverse)
+    view_of_eu = exchange.heard_reply(view_of_eu, reverse, reply_of(eu, reverse, view_of_us, EU))
+    eu.vv = {1: 3, 3: 7}
+    again = request_of(eu, view_of_us)
+    assert again.base not in (b"", view_of_eu.digest)
+    assert exchange.vector_of(again, view_of_eu) == {1: 3, 3: 7}
+    delayed = replace(again, vv={1: 1}, digest=request.digest)
+    assert exchange.vector_of(delayed, view_of_eu) is None
+
+
 def test_states_that_claim_the_same_and_differ_are_noticed() -> None:
     eu, us = Snapshot(vv={1: 1}, root=5), Snapshot(vv={1: 1}, root=6)
     request = request_of(eu, PeerView())
