@@ -12,6 +12,7 @@ from agent.projection.conditional_writer import RENEWALS
 
 REST_TIMES, REST_MAX_S = 2.0, 0.25  # after a turn, a rest of so many times what it took
 REST_PER_COMMIT_S, BATCHING_MAX_S = 0.05, 0.15
+COMMIT_ROWS = 16  # a larger commit counts as several: a peer's chunk combines many of its commits
 READER_POLL_S = 0.02  # between reads of another agent's watermark, while a reader waits for it
 
 
@@ -31,9 +32,9 @@ class Pace:
         self._waiters = 0
         self._commits = self._turn_commits = 0  # since the last turn began, and before that
 
-    def committed(self) -> None:
+    def committed(self, rows: int) -> None:
         """Count a commit toward the rest after the turn that projects it."""
-        self._commits += 1
+        self._commits += max(1, rows // COMMIT_ROWS)
 
     def wake(self) -> None:
         """Begin the next turn, if this agent projects: there was a commit."""

@@ -148,20 +148,24 @@ class Projector:
         self._theirs: Watermark | None = None  # the watermark of another agent, while it projects
         self._projected_log: int | None = None  # the log that this process projected last
         self._behind_since_s: float | None = None
-        self._content: tuple[int, State] | None = None  # cell count and state of the last commit
+        self._content = -1, state()  # cell count and state of the last commit
         self.moved = asyncio.Event()  # set when the ranks may have changed; then there is a new one
 
     # --- called by the writer, the API and the scrubber ------------------------------------
 
     def committed(self, commit: Commit) -> None:
         """Project a commit soon. Called after each commit, on the event loop."""
+        (cells, state), self._content = self._content, (commit.cells, commit.state)
         if commit.rows:
-            self._pace.committed()
+            self._pace.committed(commit.rows)
         # An idle exchange changes only the times, which are published once per `look_s`.
-        content = commit.cells, commit.state.updated(times={})
-        if content != self._content or (self._follower is not None and self._follower.is_touch_due):
+        if (
+            commit.rows
+            or commit.cells != cells
+            or commit.state.updated(times=state.times) != state
+            or (self._follower is not None and self._follower.is_touch_due)
+        ):
             self.wake()
-        self._content = content
 
     def wake(self) -> None:
         """Begin the next turn: there was a commit. Call on the event loop."""

@@ -5,18 +5,18 @@ import asyncio
 import pytest
 
 from agent.config import ProjectionSection
-from agent.projection.pace import REST_PER_COMMIT_S, Pace
+from agent.projection.pace import COMMIT_ROWS, REST_PER_COMMIT_S, Pace
 
 HOUR_S = 3_600
 SLOW = ProjectionSection(check_s=HOUR_S, lease_s=4 * HOUR_S)
 MANY = round(HOUR_S / REST_PER_COMMIT_S)
 
 
-def after_turn(commits, pace=None):
+def after_turn(commits, pace=None, rows=1):
     """A pace whose last turn projected some commits, with another commit pending."""
     pace = pace or Pace(SLOW)
     for _ in range(commits):
-        pace.committed()
+        pace.committed(rows)
     pace.begin()
     pace.wake()
     return pace
@@ -45,8 +45,9 @@ async def test_batching_is_limited():
 
 
 @pytest.mark.usefixtures("endless_batching")
-async def test_reader_ends_the_rest_under_sustained_writes():
-    pace = after_turn(MANY)
+@pytest.mark.parametrize(("commits", "rows"), [(MANY, 1), (1, MANY * COMMIT_ROWS)])
+async def test_reader_ends_the_rest_under_sustained_writes(commits, rows):
+    pace = after_turn(commits, rows=rows)
     pause = asyncio.create_task(pace.pause())
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(asyncio.shield(pause), 5 * REST_PER_COMMIT_S)
