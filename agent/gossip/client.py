@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
@@ -17,6 +16,7 @@ from agent.gossip.peer_call import CONTENT_TYPE, Answer, PeerCall, check_size
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
 from agent.gossip.routing import combined, is_final, routes_to
+from agent.gossip.unpacking import unpacked
 from agent.shards import url_of
 from agent.tls import TLS_REQUIRED, Tls, describe, tls_of
 
@@ -134,15 +134,12 @@ async def call_peer(
 ) -> tuple[Any, ...]:
     """Call a peer; returns the parts of its reply behind the sender, of which there are `parts`.
 
-    Packing and unpacking run on a thread: a call may hold thousands of cells.
-
     Raises:
         ExchangeRefused: the peer could not be reached, or one of the two refused.
     """
     call = Call(kind, peers.config.ring.name, peers.next_number(), peers.me(), body)
-    payload = await asyncio.to_thread(pack_call, call)
-    frame = await client.call(link, peers.secrets.current(), payload)
-    sender, *fields = array(await asyncio.to_thread(unpack, frame), "answer", 1 + parts)
+    frame = await client.call(link, peers.secrets.current(), pack_call(call))
+    sender, *fields = array(await unpacked(unpack, frame, len(frame.payload)), "answer", 1 + parts)
     agent = read_sender(sender).agent
     if agent != link.name:
         raise ExchangeRefused("refused", f"{link.url} is agent {agent!r}, not {link.name!r}")

@@ -215,7 +215,7 @@ class ExchangeClient:
             return request, pack_call(Call(Kind.EXCHANGE, ring, number, me, body))
 
         try:
-            return await peers.readers.read(build)
+            return await peers.readers.read_log(build)
         except DamagedCell as error:  # it is not sent; what the peer has is read all the same
             peers.found_damage(error.key)
             return await peers.readers.read(

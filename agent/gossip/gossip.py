@@ -1,7 +1,7 @@
 """Gossip loop: exchanges with each peer at the interval, and soon after a write.
 
 The rules of an exchange are in agent/replica/exchange.py. The event loop owns everything here;
-packing and reading run on the readers' threads.
+only large messages are read and packed on the readers' threads.
 """
 
 from __future__ import annotations

@@ -13,9 +13,10 @@ from typing import TypeVar
 
 from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
+from agent.replica.exchange import LogSnapshot
 from agent.store.brief_reader import BriefReader
 from agent.store.schema import damage, is_damage, open_reader
-from agent.store.snapshot import SqliteSnapshot
+from agent.store.snapshot import BeyondTail, SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 
 Result = TypeVar("Result")
@@ -67,6 +68,17 @@ class Readers:
                 )
         except sqlite3.Error as error:
             raise self._error_of(error) from error
+
+    async def read_log(self, function: Callable[[LogSnapshot], Result]) -> Result:
+        """As `read`, but on the event loop if `function` needs only the newest log entries.
+
+        For these, a thread and a transaction cost more than the work. `function` may run twice.
+        """
+        try:
+            return function(self.store.tail())
+        except BeyondTail:
+            pass
+        return await self.read(function)
 
     async def read_briefly(self, function: Callable[[SqliteSnapshot], Result]) -> Result:
         """As `read`, for a few lookups that a client is waiting for; see `BriefReader`.

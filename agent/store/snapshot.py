@@ -52,6 +52,7 @@ from agent.store.lookup import (
 )
 from agent.store.memtable import Version, View
 from agent.store.own_spaces import intact_rows, load_bans, load_erasures
+from agent.store.recent import SHORT_ROWS
 from agent.store.stored_log import logged_cells
 from agent.store.tables import Cell, Tables, find_cell
 from agent.store.total_fold import add_up
@@ -495,6 +496,42 @@ class SqliteSnapshot(Tables):
             before = look_up_members(self._runs, TOTALS, keys)
             count -= sum(columns[2] != without_ms for _, columns in before)
         return count
+
+
+class BeyondTail(Exception):
+    """A `TailSnapshot` cannot serve a read."""
+
+
+class TailSnapshot:
+    """The newest log entries of one state, for an exchange. It does no I/O.
+
+    Raises:
+        BeyondTail: the view has no recent batches. Only then can the tables be current, and have
+            the fingerprint that an exchange compares.
+    """
+
+    root = 0
+
+    def __init__(self, view: View, stamps: LogStamps) -> None:
+        if not view.recent.batches:
+            raise BeyondTail
+        self._view = view
+        self.stamps = stamps
+        self.newest_lsn = view.state.lsn
+        self.vv = newest_of(view.state.vv, view.state.inc)
+
+    def read_to(self, log: int) -> int | None:
+        """How far a peer's log was read; None if not at all."""
+        reading = self._view.state.cursors.get(log)
+        return None if reading is None else reading.lsn
+
+    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+        """As `SqliteSnapshot.news_after`; raises BeyondTail unless `lsn` is near the head."""
+        is_near = self.newest_lsn - lsn <= SHORT_ROWS
+        news = self._view.recent.news_after(lsn, limit) if is_near else None
+        if news is None:
+            raise BeyondTail
+        return iter(news)
 
 
 def intact_total(columns: Sequence[Any]) -> Total | None:

@@ -71,7 +71,7 @@ from agent.store.schema import (
     open_reader,
     open_writer,
 )
-from agent.store.snapshot import SqliteSnapshot, view_of
+from agent.store.snapshot import SqliteSnapshot, TailSnapshot, view_of
 from agent.store.working_set import load
 from agent.store.writeback import SyncFailed, checked_sync, is_wal_full, try_checkpoint
 
@@ -186,6 +186,10 @@ class SqliteStore:
                     return
             finally:
                 reader.execute("ROLLBACK")
+
+    def tail(self) -> TailSnapshot:
+        """The end of the newest state's log. Raises BeyondTail if it is not in memory."""
+        return TailSnapshot(self.look(), self._stamps)
 
     def state(self) -> State:
         """The durable state."""
