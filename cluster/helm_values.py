@@ -25,10 +25,12 @@ READERS_MIN, READERS_PEAK_FACTOR = 2, 2
 def helm_values(load: Workload, costs: UnitCosts) -> str:
     """Return a values file for one region. The chart runs two replicas of each group by default.
 
+    Redis has room for details, which a new installation keeps there.
+
     Raises:
         ValueError: the load exceeds the maximum number of shards.
     """
-    size = size_of(replace(load, redundant=False), costs)
+    size = size_of(replace(load, redundant=False, details=True), costs)
     machines = min(size.machines - size.reader_machines, size.shards)
     groups = next(count for count in SHARD_COUNTS if count >= machines)
     shard_cores = size.busy["the processes of the shards"] + size.busy["flush processes"]
@@ -46,7 +48,7 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
     ]
     if size.reader_processes:
         lines += [
-            "readers: # rank reads must send details=false, unless redis.details is set",
+            "readers:",
             "  enabled: true",
             f"  min: {READERS_MIN}",
             f"  max: {READERS_PEAK_FACTOR * size.reader_processes}",

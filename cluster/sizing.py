@@ -24,6 +24,7 @@ SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
+DETAILS_BYTES = 69  # in Redis per score, besides `data`: the unit costs in docs/performance.md
 BACKUP_SHARE = 72 / 356  # of a database's size: the `backups` benchmark in docs/performance.md
 
 STEP_S, SIMULATED_S = 0.005, 30.0
@@ -90,6 +91,7 @@ class Workload:
     redundant: bool = False
     backup_minutes: int = 15
     backup_days: int = 14
+    details: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +172,7 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
     rank_bytes = costs.rank_bytes + load.groupings * costs.group_rank_bytes
+    rank_bytes += DETAILS_BYTES if load.details else 0
     score_bytes = costs.score_bytes + load.groupings * costs.group_score_bytes
     profiles_in_redis = load.profiles * (load.profile_bytes + costs.profile_redis_bytes)
     profiles_on_disk = load.profiles * (load.profile_bytes + costs.profile_disk_bytes)

@@ -82,6 +82,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
 @click.option(
     "--readers", is_flag=True, help="Plan readers even if the agents could serve the reads."
 )
+@click.option("--details", is_flag=True, help="Plan memory for redis.details. Implied by --helm.")
 @click.option("--redundant", is_flag=True, help="Add machines, so that any one of them may fail.")
 @click.option("--helm", is_flag=True, help="Print a values file for the Helm chart.")
 @json_option
@@ -115,9 +116,9 @@ def size(
     show_table(made)
     if found.shards > 1:
         say("All final standings are stored on the machines that run shard 0.")
-    if found.reader_processes:
+    if found.reader_processes and not game.details:
         say("Rank reads must send details=false, so that readers do not call the shards.")
-        say("Alternatively, set redis.details, which needs more Redis memory.")
+        say("Alternatively, set redis.details, and plan its memory with --details.")
     for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
         say(f"{name} {_waits(wait_ms(found, load))}.")
     what, times = found.full_first

@@ -14,7 +14,8 @@ def values(options):
 
 @pytest.mark.parametrize("players", [1, 1_000_000])
 def test_memory_covers_the_estimate(players):
-    estimate, printed = size_of(Workload(players), measured_costs()), values(f"--players {players}")
+    estimate = size_of(Workload(players, details=True), measured_costs())
+    printed = values(f"--players {players}")
     assert printed["shards"] == estimate.shards
     assert estimate.shards * printed["agents"]["memoryMiBPerShard"] * 2**20 > estimate.agents_bytes
     limit_mib = int(printed["redis"]["maxmemory"].removesuffix("mb"))

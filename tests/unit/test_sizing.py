@@ -126,6 +126,13 @@ def test_the_design_load_needs_no_direct_reads():
     assert "direct reads" not in output
 
 
+def test_details_add_only_redis_memory():
+    costs = replace(COSTS, rank_bytes=69)
+    plain, detailed = (size_of(Workload(1_000, details=on), costs) for on in (False, True))
+    assert detailed == replace(plain, redis_bytes=2 * plain.redis_bytes)
+    assert "details=false" not in CliRunner().invoke(size, "--players=25M --details").output
+
+
 def test_readers_and_redundancy_can_be_requested():
     def planned(*flags):
         found = json.loads(CliRunner().invoke(size, ["--players=100k", "--json", *flags]).output)
