@@ -35,7 +35,9 @@ agents:
   shard0Storage: ""
 
 readers:
-  enabled: false
+  # `auto` is true for a new installation, and false for a release that predates this value.
+  # `helm template` cannot tell them apart, so there it is false.
+  enabled: auto
   # Each pod is one process. The autoscaler needs the cluster's metrics API.
   min: 2
   max: 8
@@ -44,7 +46,10 @@ readers:
     requests: {cpu: "1", memory: 512Mi}
 
 redis:
-  # Use the server at redis.url in the Secret. The other values apply only to the bundled Valkey.
+  # Keep `data` and exact times in Redis, so that reads call no agent. About doubles its memory use.
+  # `auto` is decided as for readers.enabled.
+  details: auto
+  # Use the server at redis.url in the Secret. The values below apply only to the bundled Valkey.
   external: false
   image: valkey/valkey:8.1
   # Require redis.password from the Secret. It becomes part of a URL, so use letters and digits.

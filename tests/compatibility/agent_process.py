@@ -23,9 +23,9 @@ RELEASES = Path(__file__).with_name("releases")
 FINALS = Path(__file__).with_name("finals")
 
 
-def export_release(commit, folder):
+def export_release(commit, folder, paths=("agent", "client", "cluster", "docs")):
     """Extract a release's code from git and return its tree. Skips a test without that history."""
-    export = ["git", "archive", commit, "agent", "client", "cluster", "docs"]
+    export = ["git", "archive", commit, *paths]
     extract = ["tar", "-x"]
     try:
         archive = subprocess.run(export, cwd=ROOT, capture_output=True, check=True)

@@ -1,5 +1,23 @@
 {{/* Which pods exist, which shards they run, and how they are reached. */}}
 
+{{/*
+Not empty if `auto` means true: at an installation, and afterwards if the ConfigMap records that.
+`helm template` reports every release as an installation, but there `lookup` returns an empty map.
+*/}}
+{{- define "tallyring.auto" -}}
+{{- if .Release.IsInstall }}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}true{{ end }}
+{{- else }}
+{{- lookup "v1" "ConfigMap" .Release.Namespace .Release.Name | dig "metadata" "annotations" "tallyring/auto" "" }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if a value of true, false or `auto` is on. Takes (list $ VALUE). */}}
+{{- define "tallyring.isOn" -}}
+{{- $value := index . 1 }}
+{{- if eq (toString $value) "auto" }}{{ include "tallyring.auto" (first .) }}{{ else if $value }}true{{ end }}
+{{- end }}
+
 {{- define "tallyring.scheme" -}}
 {{ if .Values.tls.secret }}https{{ else }}http{{ end }}
 {{- end }}

@@ -17,8 +17,11 @@ TALLYRING_RING_SEEDS: {{ concat $seeds (.Values.seeds | default list) | join ","
 {{- if $sharded }}
 TALLYRING_RING_SHARDS: {{ quote .Values.shards }}
 {{- end }}
-{{- if or $sharded .Values.readers.enabled }}
+{{- if or $sharded (include "tallyring.isOn" (list . .Values.readers.enabled)) }}
 TALLYRING_RING_MACHINES: {{ include "tallyring.urls" (list . $local) | quote }}
+{{- end }}
+{{- if and (include "tallyring.isOn" (list . .Values.redis.details)) (not (hasKey (.Values.settings | default dict) "TALLYRING_REDIS_DETAILS")) }}
+TALLYRING_REDIS_DETAILS: "true"
 {{- end }}
 {{- if .Values.tls.secret }}
 TALLYRING_TLS_CERT_FILE: /run/tallyring-tls/tls.crt

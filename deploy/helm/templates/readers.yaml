@@ -1,4 +1,4 @@
-{{- if .Values.readers.enabled }}
+{{- if include "tallyring.isOn" (list . .Values.readers.enabled) }}
 {{- $name := printf "%s-readers" .Release.Name }}
 {{- $labels := dict "app" $name -}}
 apiVersion: v1

@@ -1,5 +1,9 @@
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: {{ .Release.Name }}}
+metadata:
+  name: {{ .Release.Name }}
+  {{- with include "tallyring.auto" . }}
+  annotations: {tallyring/auto: {{ quote . }}}
+  {{- end }}
 data:
   {{- include "tallyring.settings" . | nindent 2 }}

@@ -20,6 +20,16 @@ configMapGenerator:
   - name: tallyring
     literals:
 """
+READERS_COMPONENT = """\
+# Adds readers, and keeps details in Redis. List it under `components` in an overlay.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+resources: [readers.yaml]
+configMapGenerator:
+  - name: tallyring
+    behavior: merge
+    literals:
+"""
 
 
 def needs(*programs):
@@ -48,9 +58,9 @@ def template(*options, values=""):
 def generated_files():
     """The content of each file in deploy/kubernetes."""
 
-    def render(name):
+    def render(name, *options):
         values = CHART / "kubernetes-values.yaml"
-        result = template("--values", values, "--show-only", f"templates/{name}")
+        result = template("--values", values, "--show-only", f"templates/{name}", *options)
         assert result.returncode == 0, result.stderr
         # Kustomize restarts the pods by renaming the ConfigMap, and needs no checksum.
         text = re.sub(
@@ -58,10 +68,18 @@ def generated_files():
         )
         return text.removeprefix("---\n")
 
-    settings = yaml.safe_load(render("settings.yaml"))["data"]
-    literals = "".join(f"      - {name}={value}\n" for name, value in settings.items())
-    files = {name: render(name) for name in ("agents.yaml", "valkey.yaml")}
-    files["kustomization.yaml"] = KUSTOMIZATION + literals
+    def literals(*options):
+        settings = yaml.safe_load(render("settings.yaml", *options))["data"]
+        # An overlay may choose any namespace.
+        return [f"      - {k}={v.replace('.default.svc', '')}\n" for k, v in settings.items()]
+
+    base, readers = literals(), "--set=readers.enabled=true,redis.details=true"
+    added = (line for line in literals(readers) if line not in base)
+    files = {name: render(name) for name in ("agents.yaml", "valkey.yaml")} | {
+        "kustomization.yaml": KUSTOMIZATION + "".join(base),
+        "readers/readers.yaml": render("readers.yaml", readers),
+        "readers/kustomization.yaml": READERS_COMPONENT + "".join(added),
+    }
     return {name: GENERATED + text for name, text in files.items()}
 
 

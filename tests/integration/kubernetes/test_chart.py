@@ -26,13 +26,14 @@ def volume_bytes(stateful_set):
 
 
 def test_generated_files_are_current():
-    stored = {file.name: file.read_text() for file in (ROOT / "deploy/kubernetes").iterdir()}
+    folder = ROOT / "deploy/kubernetes"
+    stored = {str(file.relative_to(folder)): file.read_text() for file in folder.rglob("*.yaml")}
     assert stored == generated_files(), "run: make kubernetes"
 
 
 @pytest.mark.parametrize("players", [1_000, 5_000_000, 25_000_000])
 def test_sized_values_run_each_shard_once_with_enough_disk(players):
-    estimate = size_of(Workload(players), measured_costs())
+    estimate = size_of(Workload(players, details=True), measured_costs())
     objects = rendered(CliRunner().invoke(size, f"--players {players} --helm").output)
     groups = [each for (kind, _), each in objects.items() if kind == "StatefulSet"]
     shards = []
@@ -73,6 +74,23 @@ def test_other_seeds_and_a_service_account_reach_the_agents():
     assert pod["serviceAccountName"] == "s3"
 
 
+@pytest.mark.parametrize(
+    ("values", "details"),
+    [
+        ("", None),
+        ("redis: {details: true}", "true"),
+        ("settings: {TALLYRING_REDIS_DETAILS: true}", "true"),
+        ("{redis: {details: true}, settings: {TALLYRING_REDIS_DETAILS: false}}", "false"),
+    ],
+)
+def test_without_a_cluster_details_and_readers_must_be_requested(values, details):
+    """Tools that apply this output render a running release like a new one."""
+    objects = rendered(values)
+    assert objects["ConfigMap", "tallyring"]["data"].get("TALLYRING_REDIS_DETAILS") == details
+    assert template(*REQUIRED, values=values).stdout.count("TALLYRING_REDIS_DETAILS") <= 1
+    assert ("Deployment", "tallyring-readers") not in objects
+
+
 def test_a_changed_setting_restarts_agents_and_readers():
     before, after = (
         rendered(
@@ -95,6 +113,7 @@ def test_a_changed_setting_restarts_agents_and_readers():
         ("agents: {storage: 20g}", "storage", "[GT]i"),
         ("regions: {us: us.example.com}", "regions", "eu"),
         ("readers: {min: 9}", "readers.min", "readers.max (8)"),
+        ("redis: {details: always}", "details", "auto"),
         ("redis: {maxmemory: 1Gi}", "maxmemory", "[mg]b"),
         ("backup: {to: /backups}", "backup", "s3://"),
         ("backup: {every: 2h, keep: 90m}", "backup.keep", "backup.every (2h)"),

@@ -1,6 +1,7 @@
 """docs/operations/kubernetes.md against a real API server, with the pods run as processes."""
 
 import asyncio
+import re
 import shutil
 import signal
 import ssl
@@ -18,6 +19,7 @@ import yaml
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups, finished_parts
+from tests.compatibility.agent_process import export_release
 from tests.integration.fixtures.backups import has_all_writes
 from tests.integration.fixtures.local_ring_rig import ask, members
 from tests.integration.fixtures.projection_rig import valkey
@@ -39,6 +41,7 @@ SETTINGS = {
 }
 BOARD, MEMBERS, POLL_S = "/v1/boards/cup", [f"m{number}" for number in range(40)], 0.1
 DEFINITION = {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
+AGENTS_ALONE = {"readers": {"enabled": False}}
 UPGRADE = "helm upgrade tallyring deploy/helm -f size.yaml -f values.yaml"
 
 
@@ -139,11 +142,11 @@ class Game:
 
 
 async def install_two_regions(eu, us):
-    """Return each region's pods: two groups of two replicas, Valkey, and a reader in `eu`."""
+    """Return each region's pods: two groups of two replicas, Valkey and a reader."""
     network = Network()
     layout = {"shards": 4, "agents": {"groups": 2}, "settings": SETTINGS}
     regions = {}
-    for namespace, extras in ((eu, ["Readers"]), (us, [])):
+    for namespace in (eu, us):
         name, (tls_commands,) = namespace.name, blocks("TLS", "sh")
         if namespace is us:
             (us.folder / "tls").mkdir()
@@ -151,8 +154,8 @@ async def install_two_regions(eu, us):
                 shutil.copy(eu.folder / file, us.folder / file)
         tls_commands = tls_commands.replace("eu", name).replace("default", name)
         namespace.run(tls_commands.replace("-readers", ",".join(["-readers", *network.addresses])))
-        install(namespace, "More regions", "TLS", *extras, region=name, **layout)
-        regions[name] = await pods_of(namespace, network, 5 + len(extras), f"{name}.example.com")
+        install(namespace, "More regions", "TLS", region=name, **layout)
+        regions[name] = await pods_of(namespace, network, 6, f"{name}.example.com")
     return regions
 
 
@@ -227,7 +230,7 @@ async def test_two_regions_lose_a_pod_under_load_and_certify(new_namespace, clea
 
 async def test_shards_are_added_with_an_external_redis(new_namespace, cleanup, tmp_path):
     network, namespace = Network(), new_namespace("split")
-    install(namespace, "External Redis", shards=1, settings=SETTINGS)
+    install(namespace, "External Redis", shards=1, settings=SETTINGS, **AGENTS_ALONE)
     game = Game(namespace)
     async with game.session, valkey(tmp_path) as server:
         patch = f'{{"stringData": {{"redis.url": "{server.url}"}}}}'
@@ -260,7 +263,7 @@ async def test_shards_are_added_with_an_external_redis(new_namespace, cleanup, t
 
 async def test_a_stalled_first_rollout_is_completed(new_namespace):
     namespace = new_namespace("stalled")
-    install(namespace, image="wrong")
+    install(namespace, image="wrong", **AGENTS_ALONE)
     await pods_of(namespace, Network(), 3)
 
     def images():
@@ -309,7 +312,7 @@ async def test_readers_serve_while_every_disk_is_full(new_namespace, cleanup):
 
 async def test_groups_are_fixed_and_volumes_grow(new_namespace):
     namespace = new_namespace("volumes")
-    install(namespace, shards=2, agents={"groups": 1, "storageClass": "expandable"})
+    install(namespace, shards=2, agents={"groups": 1, "storageClass": "expandable"}, **AGENTS_ALONE)
     await pods_of(namespace, Network(), 3)
     for change, error in (
         ("agents.groups=2", "agents.groups: must stay 1"),
@@ -355,7 +358,9 @@ async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cle
     network, namespace = Network(), new_namespace("restore")
     url = cleanup.enter_context(s3_server(tmp_path))  # the pods inherit its loopback settings
     network.hosts[BUCKET] = BUCKET
-    install(namespace, shards=2, backup={"to": url, "every": "3s"}, settings=SETTINGS)
+    install(
+        namespace, shards=2, backup={"to": url, "every": "3s"}, settings=SETTINGS, **AGENTS_ALONE
+    )
     game = Game(namespace)
     async with game.session:
         pods = await pods_of(namespace, network, 3)
@@ -395,11 +400,73 @@ async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cle
             await game.shows_totals(pod)
 
 
+def layout_of(namespace):
+    """Whether the release has readers, and whether it keeps details in Redis."""
+    objects = namespace.get("deployments,configmaps")
+    details = objects["ConfigMap", "tallyring"]["data"].get("TALLYRING_REDIS_DETAILS")
+    return ("Deployment", "tallyring-readers") in objects, details == "true"
+
+
+def test_a_new_installation_keeps_its_readers_and_details(new_namespace):
+    namespace = new_namespace("new")
+    install(namespace)
+    assert layout_of(namespace) == (True, True)
+    for options, layout in (
+        ("", (True, True)),
+        ("--set readers.enabled=false,redis.details=false", (False, False)),
+        ("", (True, True)),
+    ):
+        namespace.run(f"{UPGRADE} {options}")
+        assert layout_of(namespace) == layout
+
+
+def test_an_older_release_gains_readers_and_details_only_on_request(new_namespace, tmp_path):
+    namespace, values = new_namespace("older"), "--set region=eu,image=tallyring"
+    released = export_release("91e760db", tmp_path, ["deploy/helm"])
+    namespace.run(f"helm install tallyring '{released}/deploy/helm' {values}")
+
+    def specs():
+        return {
+            key: each["spec"] for key, each in namespace.get("statefulsets,deployments").items()
+        }
+
+    before = specs()
+    for options in ("--reuse-values", values, values):
+        namespace.run(f"helm upgrade tallyring deploy/helm {options}")
+        assert (layout_of(namespace), specs()) == ((False, False), before)
+    (namespace.folder / "values.yaml").write_text(*blocks("Readers", "yaml"))
+    namespace.run(f"helm upgrade tallyring deploy/helm -f values.yaml {values}")
+    assert layout_of(namespace) == (True, True)
+
+
+async def test_documented_overlay_serves_through_a_reader(new_namespace, cleanup):
+    network, namespace = Network(), new_namespace("overlay")
+    manual = fences(sections(page("docs/operations/deploy.md"), 2)["Kubernetes"])
+    overlay, commands = (fence.body for fence in manual)
+    overlay = overlay.replace("0.eu.example.com", "1.us.example.com")  # there is no other region
+    settings = "".join(f"      - {name}={value}\n" for name, value in SETTINGS.items())
+    (namespace.folder / "kustomization.yaml").write_text(overlay + settings)
+    shutil.copytree(ROOT / "deploy/kubernetes", namespace.folder / "tallyring/deploy/kubernetes")
+    namespace.run(f"sh deploy/secrets.sh .\n{commands}")
+    pods = await pods_of(namespace, network, 4, "us.example.com")
+    start(cleanup, pods.values())
+    agents, (reader,) = behind("tallyring", pods), behind("tallyring-readers", pods)
+    assert reader.container["image"] == agents[0].container["image"]
+    for pod in (reader, *agents):
+        assert pod.environment(pod.container)["TALLYRING_REDIS_DETAILS"] == "true"
+    game = Game(namespace)
+    async with game.session:
+        await game.set_clocks(agents)
+        await game.succeeds(reader, "PUT", BOARD, DEFINITION)
+        await game.write(cycle([reader]))
+        await game.shows_totals(reader)
+
+
 def test_generated_files_change_no_running_installation(new_namespace):
     """`released/` is deploy/kubernetes as it was before the chart."""
     namespace = new_namespace("kustomize")
     overlay = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
-    (namespace.folder / "kustomization.yaml").write_text(overlay)
+    (namespace.folder / "kustomization.yaml").write_text(re.sub("components:.*", "", overlay))
 
     def apply(files):
         shutil.copytree(files, namespace.folder / "tallyring/deploy/kubernetes", dirs_exist_ok=True)
