@@ -44,7 +44,11 @@ ANSWER_S = 5.0
 AWAY_S = 20.0  # after which a region that has died is started again
 LOOK_S = 0.5
 # By default, a ring of two agents closes no window in its first ten minutes.
-SETTINGS: dict[str, dict[str, Any]] = {"ring": {"name": "try"}, "keeping": {"clock_settle_s": 1}}
+SETTINGS: dict[str, dict[str, Any]] = {
+    "ring": {"name": "try"},
+    "redis": {"details": True},
+    "keeping": {"clock_settle_s": 1},
+}
 ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 

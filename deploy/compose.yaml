@@ -1,7 +1,7 @@
 # Example deployment with two regions on one machine:
 #   docker compose -f deploy/compose.yaml up --build
 #   docker compose -f deploy/compose.yaml exec eu sh -c 'tallyring ring status --token "$(cat /run/tallyring/operator.token)"'
-# Agents: http://127.0.0.1:7401 and :7402. Prometheus: :9090. Grafana: :3000.
+# Agents: http://127.0.0.1:7401 and :7402. Readers: :7501 and :7502. Prometheus: :9090. Grafana: :3000.
 name: tallyring
 
 x-agent: &agent
@@ -19,6 +19,12 @@ x-region: &region
   depends_on:
     secrets: {condition: service_completed_successfully}
 
+x-reader: &reader
+  <<: *region
+  # The image's health check uses this port.
+  command: [reader, --config, /etc/tallyring/agent.toml, --listen, "0.0.0.0:7401"]
+  volumes: ["secrets:/run/tallyring:ro"]
+
 services:
   secrets:
     <<: *agent
@@ -31,24 +37,34 @@ services:
 
   eu:
     <<: *region
-    environment:
+    environment: &eu
       TALLYRING_AGENT_REGION: eu
       TALLYRING_RING_NAME: compose
       TALLYRING_RING_ADVERTISE: http://eu:7401
       TALLYRING_RING_SEEDS: http://us:7401
       TALLYRING_REDIS_URL: redis://eu-valkey:6379/0
+      TALLYRING_REDIS_DETAILS: "true"
     ports: ["127.0.0.1:7401:7401"]
     volumes: ["eu:/var/lib/tallyring", "secrets:/run/tallyring:ro"]
+  eu-reader:
+    <<: *reader
+    environment: *eu
+    ports: ["127.0.0.1:7501:7401"]
   us:
     <<: *region
-    environment:
+    environment: &us
       TALLYRING_AGENT_REGION: us
       TALLYRING_RING_NAME: compose
       TALLYRING_RING_ADVERTISE: http://us:7401
       TALLYRING_RING_SEEDS: http://eu:7401
       TALLYRING_REDIS_URL: redis://us-valkey:6379/0
+      TALLYRING_REDIS_DETAILS: "true"
     ports: ["127.0.0.1:7402:7401"]
     volumes: ["us:/var/lib/tallyring", "secrets:/run/tallyring:ro"]
+  us-reader:
+    <<: *reader
+    environment: *us
+    ports: ["127.0.0.1:7502:7401"]
 
   # Persistence is disabled because the agent rebuilds ranks from its database.
   eu-valkey: &valkey

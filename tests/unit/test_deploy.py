@@ -49,7 +49,8 @@ def test_the_agents_of_the_compose_file_find_each_other() -> None:
         for path in (config.agent.data_dir, config.ring.secret_file, config.auth.tokens_file):
             assert any(path and path.is_relative_to(mount) for mount in mounts), path
     targets = documents("prometheus.yml")[0]["scrape_configs"][0]["static_configs"][0]["targets"]
-    assert {f"http://{target}" for target in targets} == set(urls)
+    readers = {f"http://{name}-reader:7401" for name in agents}
+    assert {f"http://{target}" for target in targets} == {*urls, *readers}
 
 
 def test_the_pods_have_configurations_of_their_own() -> None:

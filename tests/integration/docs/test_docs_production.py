@@ -11,10 +11,12 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import aiohttp
+import pytest
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal
+from tests.integration.fixtures.proxy_rig import NGINX, reverse_proxy
 from tests.unit.documents import ROOT, fences, page
 from tests.waiting import eventually
 
@@ -35,16 +37,19 @@ def service_commands(script):
         yield re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
 
 
-async def test_go_to_production(tmp_path):
+@pytest.mark.parametrize("proxy", [NGINX, None])
+async def test_go_to_production(proxy, tmp_path):
     blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
-    credentials, config, services, check, scrape = blocks
+    credentials, config, services, routing, check, scrape = blocks
     ports = {(region, shown): free_port() for region in REGIONS for shown in ("7401", "7501")}
+    for region in REGIONS:  # without a proxy, clients use the reader
+        ports[region, None] = free_port() if proxy else ports[region, "7501"]
     ring, bucket = tmp_path / "ring", tmp_path / "bucket"
     terminal = Terminal(ROOT, "")
 
     def local(text, region="eu"):
         text = re.sub(
-            r"(\w+)\.example\.com:(\d+)", lambda m: f"127.0.0.1:{ports[m.groups()]}", text
+            r"//(\w+)\.example\.com(?::(\d+))?", lambda m: f"//127.0.0.1:{ports[m.groups()]}", text
         )
         text = re.sub(r"0\.0\.0\.0:(\d+)", lambda m: f"127.0.0.1:{ports[region, m[1]]}", text)
         text = re.sub("/(etc|var/lib)/tallyring", str(tmp_path / region), text)
@@ -65,6 +70,18 @@ async def test_go_to_production(tmp_path):
             for command in service_commands(services):
                 process = await terminal.start(f"exec {local(command, region)}")
                 stack.push_async_callback(stop, process)
+            if proxy:
+                install, reload = routing.replace("/etc/nginx/conf.d", str(folder)).rsplit("\n", 2)[
+                    :2
+                ]
+                assert reload == "nginx -s reload"
+                await terminal.run(
+                    local(install.replace("tallyring/eu", f"tallyring/{region}"), region)
+                )
+                site = (folder / "tallyring.conf").read_text()
+                shown = {"port": None, "agent_port": "7401", "reader_port": "7501"}
+                own_ports = {name: ports[region, port] for name, port in shown.items()}
+                stack.enter_context(reverse_proxy(proxy, None, site=site, **own_ports))
 
         token = (ring / "operator.token").read_text().strip()
         session = aiohttp.ClientSession(
@@ -88,5 +105,5 @@ async def test_go_to_production(tmp_path):
             await eventually(partial(status, "backup", "taken_at"), poll_s=0.2)
             await eventually(partial(status, "problems"), equals=[], poll_s=0.2)
         await terminal.run(local(check + scrape))
-        score = partial(field, ports["us", "7501"], "/v1/boards/points/entries/ann", "score")
+        score = partial(field, ports["us", None], "/v1/boards/points/entries/ann", "score")
         await eventually(score, equals=30, poll_s=0.2)

@@ -1,10 +1,8 @@
 """Sharded regions that expose one port each, with built-in TLS or behind the shipped proxies."""
 
 import os
-import shutil
 import signal
-import subprocess
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -12,14 +10,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from tallyring import AsyncClient
 from tallyring.redis import AsyncReader
 
-from cluster.local_ring.agent import has_loopback_addresses
+from cluster.local_ring.agent import free_port, has_loopback_addresses
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import process_at
+from tests.integration.fixtures.proxy_rig import PROXIES, reverse_proxy
 from tests.integration.fixtures.tls_rig import POLL_S, one_port_ring, ranked
-from tests.unit.documents import page
 from tests.waiting import eventually
-
-PATH = f"{os.environ['PATH']}:/usr/sbin:/sbin"
 
 
 async def by_shard(rig, name, metric):
@@ -147,51 +143,15 @@ async def test_probes_report_an_unresponsive_shard_only_on_request(tmp_path, mon
         await eventually(up, equals={0: 1, 1: 1}, poll_s=POLL_S)
 
 
-def shipped(name, replacements):
-    text = page(f"deploy/{name}")
-    for old, new in replacements.items():
-        assert old in text
-        text = text.replace(old, new)
-    return text
-
-
-@contextmanager
-def reverse_proxy(program, agent, port, certificates):
-    """Run the shipped configuration, changing only its addresses and certificate."""
-    folder, pair = agent.folder, certificates / agent.name
-    config, upstream = folder / "proxy.conf", {"127.0.0.1:7401": f"127.0.0.1:{agent.port}"}
-    if program == "nginx":
-        local = {"listen 443": f"listen 127.0.0.1:{port}", "/etc/ssl/eu.example.com": str(pair)}
-        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-        user = "user root root;" if os.geteuid() == 0 else ""
-        config.write_text(
-            f"{user} daemon off; master_process off; pid {folder}/pid; events {{}}"
-            f" http {{ {paths} access_log off;\n{shipped('nginx.conf', upstream | local)}}}"
-        )
-        arguments = ["-e", "stderr", "-c", config]
-    else:
-        site = f"https://127.0.0.1:{port} {{\nbind 127.0.0.1\ntls {pair}.pem {pair}.key"
-        options = "{\nadmin off\nauto_https off\nservers {\nprotocols h1 h2\n}\n}\n"
-        config.write_text(options + shipped("Caddyfile", upstream | {"eu.example.com {": site}))
-        arguments = ["run", "--adapter", "caddyfile", "--config", config]
-    with subprocess.Popen([program, *arguments], env={"PATH": PATH, "HOME": folder}) as process:
-        try:
-            yield
-        finally:
-            process.kill()
-
-
-@pytest.mark.parametrize("program", ["nginx", "caddy"])
+@pytest.mark.parametrize("program", PROXIES)
 async def test_all_shards_replicate_behind_the_shipped_proxy(program, tmp_path):
-    if shutil.which(program, path=PATH) is None:
-        pytest.skip(f"{program} is not installed")
     with ExitStack() as proxies:
         async with one_port_ring(tmp_path, ("eu", "us"), shards=2) as rig:
             for name, agent in rig.ring.agents.items():
                 port = agent.proxy.address[1]
                 await agent.proxies.pop().stop()
-                proxies.enter_context(reverse_proxy(program, agent, port, tmp_path))
+                ports = {"port": port, "agent_port": agent.port, "reader_port": free_port()}
+                proxies.enter_context(reverse_proxy(program, tmp_path / name, **ports))
                 rig.ring.change(name, "ring", "advertise", f"https://127.0.0.1:{port}")
                 rig.ring.change(name, "ring", "seeds", [rig.url("eu")])
                 rig.ring.change(name, "tls", "ca_file", str(rig.ca_file))
