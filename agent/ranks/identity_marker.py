@@ -1,4 +1,4 @@
-"""Identity marker: a Redis key that shows a restored or copied database.
+"""Identity marker: a Redis key that reveals a restored or copied database.
 
 A marker with another log or a later boot means that the file was restored or copied. A missing one
 means nothing: FLUSHALL deletes it too.
@@ -10,7 +10,7 @@ from agent.ranks.client import RankClient
 
 
 async def read_identity_marker(client: RankClient, agent: str) -> tuple[int, int] | None:
-    """The (log id, boot number) in an agent's marker; None where there is none of this form."""
+    """The (log id, boot number) in an agent's marker; None if it is missing or malformed."""
     marker = await client.command("GET", client.keys.identity_marker(agent))
     if marker is None:
         return None

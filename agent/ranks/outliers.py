@@ -14,7 +14,7 @@ from typing import NamedTuple
 from agent.boards.catalog import BoardWindow
 from agent.ranks.reads import Ranked, Ranks
 
-MEMBERS_MIN = 20  # with fewer, quartiles say little
+MEMBERS_MIN = 20  # with fewer, quartiles are not meaningful
 SPREADS = 3
 
 

@@ -1,8 +1,8 @@
-"""Finds the server of a region's ranks: where `redis.url` says, by Sentinel, or in a cluster.
+"""Finds a region's Redis server: directly from `redis.url`, through Sentinel, or in a cluster.
 
 All keys of a shard have one hash tag, so in a cluster one primary has them all. A client needs that
-server's address and nothing else. It is looked for at each new connection, and there is a new one
-after each error: so failovers, moved slots and demoted primaries heal without more.
+server's address and nothing else. Every new connection looks it up, and every error causes a new
+connection, which covers failovers, moved slots and demoted primaries.
 While no Sentinel responds, the last address that they reported stays in use.
 """
 
@@ -25,9 +25,9 @@ from agent.errors import words_of
 from agent.ranks.connection import REDIS_PORT, Address, Connection, Endpoint, TlsError
 
 SLOTS = 16_384
-ASK_S = 1.0  # for one server that is asked where another one is
-HEDGE_S = 0.1  # without a response, until the next server is asked as well
-KNOWN_S = 0.2  # for which the answer holds: connections are often made together
+ASK_S = 1.0  # timeout of a discovery request to one server
+HEDGE_S = 0.1  # without a response, until the next server is also queried
+KNOWN_S = 0.2  # how long a result is cached, because connections often open together
 SENTINEL_RETRY_S = 5.0  # after none has responded: a request to frozen ones delays a command
 SENTINEL_PORT = 26_379
 
@@ -41,7 +41,7 @@ class SentinelLoginError(NoServerError):
 class Servers(NamedTuple):
     """The parts of a `redis.url`.
 
-    kind: "" for one address, "sentinel" or "cluster" for several that know others.
+    kind: "" for one address, "sentinel" or "cluster" for a list of discovery servers.
     url: as redis-py takes it, with the first address.
     service: the primary's name at the Sentinels.
     sentinel_password, sentinel_username: the login at the Sentinels, which often need none.
@@ -56,18 +56,18 @@ class Servers(NamedTuple):
 
     @classmethod
     def of(cls, url: str) -> Servers:
-        """Read a URL.
+        """Parse a URL.
 
         Raises:
-            ValueError: it names no address, no service, or a port that is no number.
+            ValueError: it lacks an address or a service, or has an invalid port.
         """
         scheme, _, kind = url.partition(":")[0].partition("+")
         if not kind:
             return cls("", url, ())
         if kind not in ("sentinel", "cluster") or scheme not in ("redis", "rediss"):
             raise ValueError(f"has the unsupported scheme {scheme}+{kind}://")
-        place, _, options = url.partition("://")[2].partition("?")
-        location, _, path = place.partition("/")
+        target, _, options = url.partition("://")[2].partition("?")
+        location, _, path = target.partition("/")
         user, at, hosts = location.rpartition("@")
         port = SENTINEL_PORT if kind == "sentinel" else REDIS_PORT
         addresses = tuple(_address(host, port) for host in hosts.split(",") if host)
@@ -131,28 +131,28 @@ class Finder:
         if self._kind == "sentinel":
             username, password = servers.sentinel_username, servers.sentinel_password
             self._endpoint = replace(self._endpoint, username=username, password=password)
-        self._found: Sequence[Address] = ()
-        self._found_s = 0.0
+        self._addresses: Sequence[Address] = ()
+        self._reported_s = 0.0
         self._retry_s = 0.0  # while the Sentinels are unreachable, when to try them again
         self._owners: dict[range, list[Address]] = {}  # of a cluster's slots
 
     @property
     def reads_in_cluster(self) -> bool:
-        """Whether its connections have to say that they read from a replica."""
+        """Whether its connections must send READONLY to read from a replica."""
         return self._replica and self._kind == "cluster"
 
     async def find(self, since_s: float) -> Address:
-        """The server's address, as it was told after a time of the monotonic clock.
+        """The server's address, as reported after the monotonic time `since_s`.
 
         Raises:
-            redis.exceptions.ConnectionError: none of the known servers can tell.
+            redis.exceptions.ConnectionError: no known server reports it.
         """
-        if self._found_s <= max(since_s, time.monotonic() - KNOWN_S):
-            if self._kind == "sentinel" and self._found:
+        if self._reported_s <= max(since_s, time.monotonic() - KNOWN_S):
+            if self._kind == "sentinel" and self._addresses:
                 await self._refresh_or_keep()
             else:
-                self._found, self._found_s = await self._find(), time.monotonic()
-        primary, *replicas = self._found
+                self._addresses, self._reported_s = await self._find(), time.monotonic()
+        primary, *replicas = self._addresses
         return random.choice(replicas) if replicas and self._replica else primary  # noqa: S311
 
     async def _refresh_or_keep(self) -> None:
@@ -163,7 +163,7 @@ class Finder:
         if self._retry_s:  # other callers need not wait as well
             self._retry_s = began_s + SENTINEL_RETRY_S
         try:
-            self._found, self._found_s = await self._find(), time.monotonic()
+            self._addresses, self._reported_s = await self._find(), time.monotonic()
             self._retry_s = 0.0
         except NoServerError as error:
             self._back_off(str(error))
@@ -181,7 +181,7 @@ class Finder:
 
     async def primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None]:
         """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
-        if self._found_s <= since_s or not self._owners:
+        if self._reported_s <= since_s or not self._owners:
             await self.find(since_s)
         return [
             next((nodes[0] for slots, nodes in self._owners.items() if slot in slots), None)
@@ -233,37 +233,44 @@ class Finder:
             async with asyncio.timeout(ASK_S):
                 await server.open(replace(self._endpoint, address=address))
             async with asyncio.timeout(ASK_S):
-                return await self._ask(server, address)
+                return await self._query(server, address)
         finally:
             server.close()
 
-    async def _ask(self, server: Connection, here: Address) -> list[Address]:
-        ask = server.call
+    async def _query(self, server: Connection, address: Address) -> list[Address]:
+        call = server.call
         if self._kind == "cluster":
             owners = {
                 range(first, last + 1): [
-                    (node[0].decode() if node[0] else here[0], node[1]) for node in nodes
+                    (node[0].decode() if node[0] else address[0], node[1]) for node in nodes
                 ]
-                for first, last, *nodes in await ask("CLUSTER", "SLOTS")
+                for first, last, *nodes in await call("CLUSTER", "SLOTS")
             }
             if owners:
                 self._owners = owners
                 self._discovered = [node for nodes in owners.values() for node in nodes]
             return next((nodes for slots, nodes in owners.items() if self._slot in slots), [])
         if self._kind == "sentinel":
-            primary = await ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._service)
+            primary = await call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._service)
             if primary is None:
                 return []
-            replicas = await ask("SENTINEL", "REPLICAS", self._service) if self._replica else []
+            replicas = await call("SENTINEL", "REPLICAS", self._service) if self._replica else []
             states = [dict(zip(each[::2], each[1::2], strict=True)) for each in replicas]
-            up = [each for each in states if each[b"flags"] == b"slave"]
-            return [_told(*primary), *(_told(each[b"ip"], each[b"port"]) for each in up)]
+            healthy = [each for each in states if each[b"flags"] == b"slave"]
+            return [
+                _reported_address(*primary),
+                *(_reported_address(each[b"ip"], each[b"port"]) for each in healthy),
+            ]
         try:
-            role, _, replicas = (await ask("ROLE"))[:3]
+            role, _, replicas = (await call("ROLE"))[:3]
         except ResponseError:  # blocked: replicas can't be discovered
-            return [here]
-        return [here, *(_told(*each[:2]) for each in replicas)] if role == b"master" else [here]
+            return [address]
+        return (
+            [address, *(_reported_address(*each[:2]) for each in replicas)]
+            if role == b"master"
+            else [address]
+        )
 
 
-def _told(host: bytes, port: bytes) -> Address:
+def _reported_address(host: bytes, port: bytes) -> Address:
     return host.decode(), int(port)

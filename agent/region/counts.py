@@ -1,4 +1,4 @@
-"""Counters of events, and histograms of how long requests take, for metrics and alarms."""
+"""Event counters and request latency histograms, for metrics and alarms."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from agent.replica.membership import Cause, Retirement
 from agent.replica.state import Alarms
 from agent.store.committer import Commit
 
-# What a commit may report and must never happen (agent/replica/state.py): what it means, and
-# what to do.
+# The invariant violations that a commit can report (agent/replica/state.py), with their remedies.
 INCIDENTS: dict[AlarmName, str] = {
     "forked": (
         "two processes wrote different values under the same agent identity; stop one and give it"
@@ -36,11 +35,10 @@ DURATION_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 
 @dataclass(slots=True)
 class Durations:
-    """A histogram of how long the requests of one route took.
+    """A latency histogram of one route's requests.
 
     load: "read" or "write" for routes that the history counts; any other word for the rest.
-    counts: of requests, by the first of DURATION_BOUNDS_S that they did not exceed; the last count
-        is of those beyond all bounds.
+    counts: requests per bucket of DURATION_BOUNDS_S, followed by those above the last bound.
     """
 
     load: str
@@ -54,9 +52,9 @@ class Durations:
 
 
 class Counts:
-    """Counts of events since the agent started; agent/api/metrics.py says what they mean.
+    """Event counts since the agent started; agent/api/metrics.py describes them.
 
-    retired: the newest incarnation that was; None without one. durations: by method and path.
+    retired: the most recently retired incarnation, if any. durations: by method and path.
     """
 
     def __init__(self) -> None:
@@ -81,9 +79,9 @@ class Counts:
         self.rows += commit.rows
         if commit.alarms != Alarms():
             self.alarms.add(commit.alarms)
-            for name, sentence in INCIDENTS.items():
+            for name, message in INCIDENTS.items():
                 if getattr(commit.alarms, name):
-                    self.incidents.note(name, sentence)
+                    self.incidents.note(name, message)
         self.damaged += len(commit.damaged)
         if commit.replaced:
             self.incarnations[commit.replaced.cause] += 1
@@ -92,17 +90,17 @@ class Counts:
 
 SAMPLE_S = 10.0
 SAMPLES_MAX = 360  # an hour
-ANSWERED_PART = 0.99  # of the requests, within the time that is shown
+ANSWERED_PART = 0.99  # the latency percentile that is reported
 
 
 class Sample(NamedTuple):
     """The load over `SAMPLE_S`, and the lags and the memory at its end.
 
     writes_per_s: accepted entries. reads_per_s: requests that read boards, members or counters.
-    write_ms, read_ms: within which 99 % of the requests were answered; None without requests.
-    lag_ms: of the region that this agent is furthest behind; None while that is not known.
+    write_ms, read_ms: p99 latency; None without requests.
+    lag_ms: the greatest replication lag behind any region; None if unknown.
     ranks_lag_ms: the age of the oldest commit that is not in Redis.
-    memory_bytes: of the process; None where the system does not tell.
+    memory_bytes: of the process; None if the system does not report it.
     """
 
     at_ms: int
@@ -116,17 +114,17 @@ class Sample(NamedTuple):
 
 
 def answered_within_ms(counts: Sequence[int]) -> float | None:
-    """The time within which 99 % of some requests were answered; None without requests.
+    """Estimate the p99 latency from a histogram; None without requests.
 
     Args:
-        counts: of the requests, as in `Durations`. Within a step they are taken to be spread
-            evenly, as Prometheus does it.
+        counts: requests per bucket, as in `Durations`. The result is interpolated linearly within
+            a bucket, as in Prometheus.
     """
-    left, lower_s = ANSWERED_PART * sum(counts), 0.0
-    if not left:
+    remaining, lower_s = ANSWERED_PART * sum(counts), 0.0
+    if not remaining:
         return None
     for bound_s, count in zip(DURATION_BOUNDS_S, counts, strict=False):
-        if left <= count:
-            return round(1000 * (lower_s + (bound_s - lower_s) * left / count), 1)
-        left, lower_s = left - count, bound_s
+        if remaining <= count:
+            return round(1000 * (lower_s + (bound_s - lower_s) * remaining / count), 1)
+        remaining, lower_s = remaining - count, bound_s
     return 1000 * lower_s

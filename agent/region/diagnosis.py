@@ -30,7 +30,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             "start the agent or restore connectivity; it catches up automatically. If it is"
             f" permanently lost, run 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
-        for name in _silent(ring, "down")
+        for name in _peers_in_state(ring, "down")
     ]
     problems += [
         Problem(
@@ -49,7 +49,7 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             f"{_last_error(ring, each['name'])}",
         )
         for each in _peers(ring)
-        if not _met(each) and not is_new(each) and not _has_other_secret(each)
+        if not _was_reached(each) and not is_new(each) and not _has_other_secret(each)
     ]
     seeds = [] if _peers(ring) else ring["identity"]["unread"]
     is_joining = "joining" in ring.get("refuses", {})
@@ -114,8 +114,8 @@ def ranks_of(ring: dict[str, Any]) -> dict[str, Any]:
 
 
 def peer_problems(ring: dict[str, Any]) -> list[Problem]:
-    """What is wrong with the service of other regions, as their agents told this one."""
-    contacts = [each["contact"] for each in _peers(ring) if _met(each)]
+    """List the alarms that reachable peers have reported to this agent."""
+    contacts = [each["contact"] for each in _peers(ring) if _was_reached(each)]
     return [
         Problem(alarm)
         for contact in contacts
@@ -125,8 +125,10 @@ def peer_problems(ring: dict[str, Any]) -> list[Problem]:
 
 
 def pending_of(ring: dict[str, Any]) -> list[str]:
-    """The conditions that end without an operator."""
-    waits = [f"{name} has not responded for several seconds" for name in _silent(ring, "suspect")]
+    """List the conditions that resolve without an operator."""
+    waits = [
+        f"{name} has not responded for several seconds" for name in _peers_in_state(ring, "suspect")
+    ]
     waits += [f"{each['name']} has not been reached yet" for each in _peers(ring) if is_new(each)]
     for each in _peers(ring):
         name, contact = each["name"], each["contact"] or {}
@@ -166,30 +168,32 @@ def _last_error(ring: dict[str, Any], name: str) -> str:
 
 def _peers(ring: dict[str, Any]) -> list[dict[str, Any]]:
     """The agents that this agent should reach."""
-    me = ring["agent"]
-    return [each for each in ring["members"] if each["name"] != me and each["status"] not in GONE]
+    own_name = ring["agent"]
+    return [
+        each for each in ring["members"] if each["name"] != own_name and each["status"] not in GONE
+    ]
 
 
-def _met(member: dict[str, Any]) -> bool:
+def _was_reached(member: dict[str, Any]) -> bool:
     return member["contact"] is not None and member["contact"]["last_exchange"] is not None
 
 
 def is_new(member: dict[str, Any]) -> bool:
     """Whether an agent was not reached yet, and joined only seconds ago."""
-    return not _met(member) and (member["contact"] or {}).get("state") == "ok"
+    return not _was_reached(member) and (member["contact"] or {}).get("state") == "ok"
 
 
 def _has_other_secret(member: dict[str, Any]) -> bool:
-    """Whether an agent can't be read because it does not accept this one's secret."""
+    """Whether a peer is unreachable because it rejects this agent's secret."""
     contact = member["contact"] or {}
-    silent = contact.get("state") == "down" or not (_met(member) or is_new(member))
-    return silent and contact.get("last_error_code") == "unauthorized"
+    is_unreachable = contact.get("state") == "down" or not (_was_reached(member) or is_new(member))
+    return is_unreachable and contact.get("last_error_code") == "unauthorized"
 
 
-def _silent(ring: dict[str, Any], state: str) -> list[str]:
-    """The agents that were met and are `suspect` or `down` now, unless they refuse this one."""
+def _peers_in_state(ring: dict[str, Any], state: str) -> list[str]:
+    """The peers that were reached before and are now in `state`, unless their secret differs."""
     return [
         each["name"]
         for each in _peers(ring)
-        if _met(each) and each["contact"]["state"] == state and not _has_other_secret(each)
+        if _was_reached(each) and each["contact"]["state"] == state and not _has_other_secret(each)
     ]

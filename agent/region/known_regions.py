@@ -1,7 +1,7 @@
 """Shares what the shards know of the ring's machines.
 
-A shard then waits for every region that another shard has met, and not for a seed that runs only
-other shards.
+A shard then waits for every region that another shard has reached, and not for a seed that runs
+only other shards.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SHARD_MACHINES = ShardCall[int, ShardReport]("machines", int, ShardReport, is_re
 async def _report_for(region: Region, shard: int) -> ShardReport:
     """Report on the machines that this shard knows, by their advertised URLs and their seeds.
 
-    An older agent announces no shards, so it is awaited only until its region has been met.
+    An older agent announces no shards, so it is awaited only until its region has been reached.
     """
     state, seeds = region.queue.state, region.peers.seeds
     ring, offset = state.ring, shard - region.shards.own

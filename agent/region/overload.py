@@ -1,8 +1,8 @@
-"""Overload: notices when an agent has too much to do, and says which reads give way to writes.
+"""Detects overload, and decides which reads to shed in favor of writes.
 
-The measure is how late the event loop runs a timer, as requests wait just as long. Of the last
-second the least value counts: a burst passes by itself, a queue that stays does not (as in CoDel,
-Nichols and Jacobson 2012).
+It measures how late the event loop runs a timer, which equals the queueing delay of requests. The
+minimum over the last second is used, so a burst is ignored and a standing queue is not (as in
+CoDel, Nichols and Jacobson 2012).
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ SAMPLE_S, SAMPLES = 0.1, 10
 
 
 class Reads(float, Enum):
-    """What gives way, in this order; each with its share of `api.late_ms_max`."""
+    """The reads to shed, in order; each value is a fraction of `api.late_ms_max`."""
 
     FAR_RANKS = 1 / 8
-    """Exact ranks far down a board with shards: they become estimates."""
+    """Exact ranks far down a sharded board are estimated instead."""
     FRIENDS = 1 / 4
-    """Members ranked among themselves: refused."""
+    """Friends lists are rejected."""
     TOPS = 1 / 2
-    """New top pages: older ones are shown."""
+    """Top pages are served from the cache, even if stale."""
     RANKS = 1.0
-    """All other reads of ranks: refused."""
+    """All other rank reads are rejected."""
 
 
 class Overload:
-    """How late the event loop is, and what gives way because of that.
+    """The event loop's queueing delay, and the load shedding that follows from it.
 
-    late_s: the least of the last second.
+    late_s: the minimum delay over the last second.
     """
 
     def __init__(self, late_ms_max: int) -> None:
@@ -47,19 +47,19 @@ class Overload:
         self.late_s = 0.0
 
     def add(self, late_s: float) -> None:
-        """Take the next sample."""
-        gave_way = self.gives_way(Reads.FRIENDS)
+        """Record a sample of the delay."""
+        was_shedding = self.gives_way(Reads.FRIENDS)
         self._samples.append(late_s)
         self.late_s = min(self._samples)
-        if self.gives_way(Reads.FRIENDS) and not gave_way:
+        if self.gives_way(Reads.FRIENDS) and not was_shedding:
             logger.warning("overloaded", late_ms=round(self.late_s * 1_000))
 
     def gives_way(self, reads: Reads) -> bool:
-        """Whether there is too much to do for these reads."""
+        """Whether these reads are being shed."""
         return self.late_s > reads * self._late_s_max
 
     def check(self, reads: Reads) -> None:
-        """Refuse a read that gives way.
+        """Reject a read that is being shed.
 
         Raises:
             Unavailable: (`busy`)

@@ -1,8 +1,8 @@
-"""Copies of definitions, resets, bans and erasures: shard 0 writes them, the others follow it.
+"""Copies definitions, resets, bans and erasures from shard 0, which writes them, to other shards.
 
-They are copied as cells: a value that a shard has already changes nothing, so whatever fails is
-done again. Each shard asks for what has changed since its last copy; the answer waits for a change.
-What agents confirm for themselves (incarnations, marks, deleted names) is not copied.
+They are copied as cells, which is idempotent, so a failed step is retried. Each shard long-polls
+for the changes since its last copy. Facts that each agent confirms for itself (incarnations, marks,
+deleted names) are not copied.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from agent.store.own_log import changes_in
 from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
-ROWS_MAX = 2_000  # of one answer: one transaction, as a chunk of a peer
-READS_MAX = 10  # parts of the log that one answer covers
+ROWS_MAX = 2_000  # per response, which is one transaction, like a peer's chunk
+READS_MAX = 10  # log reads per response
 CHECKPOINT_LSNS = 50_000  # of shard 0's log: a restarted shard copies at most this much again
-HOLD_S = 1.0  # for which an answer waits for a change
-LOST_S = 3.0  # after which a shard that asks no more is not waited for
+HOLD_S = 1.0  # how long a response waits for a change
+LOST_S = 3.0  # a shard that has not polled for this long is no longer awaited
 RETRY_S = 0.2
 
 
 class PolicyAsked(NamedTuple):
-    """Which shard asks, and up to where it has copied which log."""
+    """The requesting shard, and the position in shard 0's log up to which it has copied."""
 
     shard: int
     log: int
@@ -43,7 +43,7 @@ class PolicyAsked(NamedTuple):
 
 
 class PolicyRows(NamedTuple):
-    """The next changes of a log, and up to where they go."""
+    """The next changes in a log, and the position that they reach."""
 
     log: int
     lsn: int
@@ -62,12 +62,12 @@ class PolicyCopies:
         self._queue = queue
         self._readers = readers
         self._loop = BackgroundLoop("policy_copies", self._turn, retry_s=RETRY_S)
-        # The log of shard 0, and up to where it is copied here.
+        # The ID of shard 0's log, and the position up to which this shard has copied it.
         self._copied_to = _checkpoint(queue.state)
-        self._policy = Watch(queue.state, lambda its: (its.catalog, its.bans, its.erased))
+        self._policy = Watch(queue.state, lambda state: (state.catalog, state.bans, state.erased))
         self._changed_lsn = self._seen_lsn = queue.state.lsn
-        self._asked: dict[int, tuple[PolicyAsked, float]] = {}
-        self._moved = asyncio.Event()
+        self._last_requests: dict[int, tuple[PolicyAsked, float]] = {}
+        self._progress = asyncio.Event()
 
     def committed(self, commit: Commit) -> None:
         """Note a change of the policy. Called after each commit."""
@@ -77,34 +77,34 @@ class PolicyCopies:
             self._wake()
 
     def _wake(self) -> None:
-        self._moved.set()
-        self._moved = asyncio.Event()
+        self._progress.set()
+        self._progress = asyncio.Event()
 
     async def run(self) -> None:
-        """Follow shard 0; there and on a ring without shards return at once."""
+        """Follow shard 0. On shard 0 itself, or without shards, return immediately."""
         if self._shards.own:
             await self._loop.run()
         # A shard that started before this one is ready, but may still be waiting to retry.
         now_s = asyncio.get_running_loop().time()
         for shard in range(1, self._shards.count):
-            self._asked.setdefault(shard, (PolicyAsked(shard, 0, -1), now_s))
+            self._last_requests.setdefault(shard, (PolicyAsked(shard, 0, -1), now_s))
 
     async def _turn(self) -> float:
         log, lsn = self._copied_to
-        asked = PolicyAsked(self._shards.own, log, lsn)
-        answer = await SHARD_POLICY.ask(self._shards, 0, asked)
-        rows = tuple(self._new(answer.rows))
+        request = PolicyAsked(self._shards.own, log, lsn)
+        response = await SHARD_POLICY.ask(self._shards, 0, request)
+        rows = tuple(self._rows_to_import(response.rows))
         if rows:
             await self._queue.submit(Import(rows))
-        self._copied_to = answer.log, answer.lsn
+        self._copied_to = response.log, response.lsn
         log, lsn = _checkpoint(self._queue.state)
-        if answer.lsn - (lsn if log == answer.log else 0) >= CHECKPOINT_LSNS:
-            values = {Checkpoint.POLICY_LOG: answer.log, Checkpoint.POLICY_LSN: answer.lsn}
+        if response.lsn - (lsn if log == response.log else 0) >= CHECKPOINT_LSNS:
+            values = {Checkpoint.POLICY_LOG: response.log, Checkpoint.POLICY_LSN: response.lsn}
             await self._queue.submit(SetCheckpoints(values))
         return 0.0
 
-    def _new(self, rows: Iterable[Row]) -> Iterable[Row]:
-        """The rows to take over: not that a name was dropped which this shard still needs."""
+    def _rows_to_import(self, rows: Iterable[Row]) -> Iterable[Row]:
+        """The rows to import, except the deletion of an erased name that this shard needs."""
         erased = self._queue.state.erased
         for row in rows:
             dropped = row.slot[0] == Kind.ERASURE and row.major > 1
@@ -112,15 +112,15 @@ class PolicyCopies:
                 yield row
 
     async def copied(self) -> None:
-        """Wait until the other shards have this one's policy, or do not answer."""
+        """Wait until the other shards have this one's policy, or have stopped polling."""
         loop, lsn = asyncio.get_running_loop(), self._changed_lsn
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * self._shards.read_s):
                 while any(
-                    asked.lsn < lsn and heard_s > loop.time() - LOST_S
-                    for asked, heard_s in self._asked.values()
+                    request.lsn < lsn and polled_s > loop.time() - LOST_S
+                    for request, polled_s in self._last_requests.values()
                 ):
-                    await self._moved.wait()
+                    await self._progress.wait()
 
     async def changed(self) -> None:
         """Wait until this shard's policy changes, for at most HOLD_S."""
@@ -128,22 +128,22 @@ class PolicyCopies:
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLD_S):
                 while lsn == self._changed_lsn:
-                    await self._moved.wait()
+                    await self._progress.wait()
 
-    async def answer(self, asked: PolicyAsked) -> PolicyRows:
-        """The changes after those that a shard has; an empty answer after HOLD_S without any."""
+    async def answer(self, request: PolicyAsked) -> PolicyRows:
+        """The changes after those that a shard has; empty if none arrives within HOLD_S."""
         log, now_s = self._queue.state.log, asyncio.get_running_loop().time()
-        if asked.log != log:  # of an older file, or of none
-            asked = asked._replace(lsn=-1)
-        self._asked[asked.shard] = asked, now_s
+        if request.log != log:  # it refers to an older database, or to none
+            request = request._replace(lsn=-1)
+        self._last_requests[request.shard] = request, now_s
         self._wake()
         with suppress(TimeoutError):
             async with asyncio.timeout(HOLD_S):
-                while asked.lsn >= self._changed_lsn:
-                    await self._moved.wait()
-        if asked.lsn >= self._changed_lsn:
-            return PolicyRows(log, max(asked.lsn, self._seen_lsn), [])
-        lsn, rows = await self._readers.read(lambda snapshot: _changes(snapshot, asked.lsn))
+                while request.lsn >= self._changed_lsn:
+                    await self._progress.wait()
+        if request.lsn >= self._changed_lsn:
+            return PolicyRows(log, max(request.lsn, self._seen_lsn), [])
+        lsn, rows = await self._readers.read(lambda snapshot: _changes(snapshot, request.lsn))
         return PolicyRows(log, lsn, rows)
 
 
@@ -152,11 +152,11 @@ def _checkpoint(state: State) -> tuple[int, int]:
 
 
 def _changes(snapshot: SqliteSnapshot, lsn: int) -> tuple[int, list[Row]]:
-    """The next changes above an lsn, and up to where they go."""
+    """The next changes after an LSN, and the position that they reach."""
     spaces, rows = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE), list[Row]()
     for _ in range(READS_MAX):
-        lsn, found = changes_in(snapshot, spaces, lsn, snapshot.newest_lsn, ROWS_MAX - len(rows))
-        rows += [row for row in found if row.slot[0] != Kind.ACK]
+        lsn, changes = changes_in(snapshot, spaces, lsn, snapshot.newest_lsn, ROWS_MAX - len(rows))
+        rows += [row for row in changes if row.slot[0] != Kind.ACK]
         if lsn >= snapshot.newest_lsn or len(rows) == ROWS_MAX:
             break
     return lsn, rows

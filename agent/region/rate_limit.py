@@ -1,6 +1,6 @@
-"""Rate limits: how many entries per member this agent takes.
+"""Per-member rate limits on the entries that this agent accepts.
 
-Each member has a bucket of `per_member` entries, which fills up again within `per_s` seconds. The
+Each member has a bucket of `per_member` entries, which refills within `per_s` seconds. The
 agent stores only the time at which the bucket is full: the generic cell rate algorithm
 (ITU-T I.371). Buckets are in memory, and each agent has its own.
 """
@@ -21,8 +21,8 @@ from agent.errors import EntryError, RateLimited
 from agent.limits import BATCH_ERRORS_SHOWN_MAX, MEMBER_BYTES_MAX
 
 MEMBERS_MAX = 100_000
-"""How many members are remembered: about 20 MB. The one that was longest ago is forgotten, and has
-a full bucket when it comes again."""
+"""The number of buckets kept, which use about 20 MB. The least recently used is evicted, so its
+member starts again with a full bucket."""
 
 
 class Rates:
@@ -36,16 +36,16 @@ class Rates:
         return len(self._full_at)
 
     def take(self, catalog: Catalog, groups: Iterable[Group]) -> None:
-        """Take entries from their members' buckets: all, or none and raise RateLimited."""
+        """Charge all entries to their members' buckets, or charge none and raise RateLimited."""
         now_s = self._clock()
         after: dict[tuple[str, str], float] = {}
         for group, rate in _with_rates(catalog, groups):
-            each_s = rate.per_s / rate.per_member
-            for key, count in _counted(group).items():
-                full_s = max(self._full_at.get(key, now_s), now_s) + count * each_s
-                over_s = full_s - now_s - rate.per_s
-                if over_s > each_s / 2:  # less is what adding seconds up loses
-                    raise _limited(group, key[1], count, rate, over_s)
+            interval_s = rate.per_s / rate.per_member
+            for key, count in _count_by_member(group).items():
+                full_s = max(self._full_at.get(key, now_s), now_s) + count * interval_s
+                excess_s = full_s - now_s - rate.per_s
+                if excess_s > interval_s / 2:  # a smaller excess is floating-point error
+                    raise _rate_limit_error(group, key[1], count, rate, excess_s)
                 after[key] = full_s
         for key, full_s in after.items():
             self._full_at[key] = full_s
@@ -53,13 +53,13 @@ class Rates:
     def take_some(
         self, catalog: Catalog, groups: Iterable[Group]
     ) -> tuple[tuple[Group, ...], list[EntryError]]:
-        """Take the entries that fit; returns them, and the errors of the others."""
-        taken, errors = list[Group](), list[EntryError]()
+        """Charge the entries within the limit; returns them, and errors for the others."""
+        accepted, errors = list[Group](), list[EntryError]()
         for group in groups:
             try:
                 self.take(catalog, (group,))
-                taken.append(group)
-            except RateLimited:  # then one by one
+                accepted.append(group)
+            except RateLimited:  # charge the entries individually
                 entries, indexes = list[Entry](), list[int]()
                 for index, entry in zip(group.indexes, group.entries, strict=True):
                     try:
@@ -68,16 +68,16 @@ class Rates:
                         indexes.append(index)
                     except RateLimited as error:
                         errors += error.errors
-                taken.append(Group(group.board, entries, indexes))
-        return tuple(taken), errors
+                accepted.append(Group(group.board, entries, indexes))
+        return tuple(accepted), errors
 
     def give_back(
         self, catalog: Catalog, groups: Iterable[Group], indexes: Container[int] | None = None
     ) -> None:
-        """Return entries (by `indexes` in the request, or all) that were refused otherwise."""
+        """Refund entries that were rejected for another reason: those at `indexes`, or all."""
         now_s = self._clock()
         for group, rate in _with_rates(catalog, groups):
-            for key, count in _counted(group, indexes).items():
+            for key, count in _count_by_member(group, indexes).items():
                 full_s = self._full_at.get(key, now_s) - count * rate.per_s / rate.per_member
                 if full_s > now_s:
                     self._full_at[key] = full_s
@@ -92,8 +92,10 @@ def _with_rates(catalog: Catalog, groups: Iterable[Group]) -> Iterator[tuple[Gro
             yield group, board.definition.rate
 
 
-def _counted(group: Group, indexes: Container[int] | None = None) -> Counter[tuple[str, str]]:
-    """How many entries of each member; names that are none are refused elsewhere."""
+def _count_by_member(
+    group: Group, indexes: Container[int] | None = None
+) -> Counter[tuple[str, str]]:
+    """Count the entries per member. Invalid names are skipped, and rejected elsewhere."""
     return Counter(
         (group.board, entry.member)
         for index, entry in zip(group.indexes, group.entries, strict=True)
@@ -101,18 +103,20 @@ def _counted(group: Group, indexes: Container[int] | None = None) -> Counter[tup
     )
 
 
-def _limited(group: Group, member: str, count: int, rate: Rate, over_s: float) -> RateLimited:
+def _rate_limit_error(
+    group: Group, member: str, count: int, rate: Rate, excess_s: float
+) -> RateLimited:
     limit = f"{rate.per_member} entries per {rate.per_s} s"
     text = f"{member[:80]!r} exceeded the board's rate limit of {limit} on this agent"
     if count > rate.per_member:
         wait_s = rate.per_s
         text += f"; this request alone has {count}"
     else:
-        wait_s = max(1, ceil(over_s))
+        wait_s = max(1, ceil(excess_s))
     error = RateLimited(text, field="member", retry_after_s=wait_s)
     error.hint = "send smaller batches" if count > rate.per_member else "retry later"
-    places = zip(group.indexes, group.entries, strict=True)
-    indexes = [index for index, entry in places if entry.member == member]
+    indexed = zip(group.indexes, group.entries, strict=True)
+    indexes = [index for index, entry in indexed if entry.member == member]
     error.errors = tuple(
         EntryError(index, error.code, text, error.hint, error.field)
         for index in indexes[:BATCH_ERRORS_SHOWN_MAX]

@@ -31,7 +31,7 @@ from agent.region.rank_region import Policy
 from agent.region.shard_client import ShardCall, Shards
 
 VERSIONS_MAX, VERSION_KEPT_S = 64, 30.0
-REFRESHES_MAX = 1_000  # that share a call
+REFRESHES_MAX = 1_000  # per call to shard 0
 RETRY_S = 0.2
 
 

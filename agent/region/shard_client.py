@@ -32,15 +32,15 @@ from agent.region.silent_shards import SilentShards
 from agent.shards import NO_SHARD, name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
 
-WAITED_S = 5.0  # behind other calls: then a call is refused, and was not sent
-CALLS_MAX = 32  # that wait together
-# Of one request with several of them. One that is larger alone, with a client's whole batch, has a
-# request of its own.
+WAITED_S = 5.0  # a call that is queued for longer is rejected without being sent
+CALLS_MAX = 32  # per request
+# The size limit of a request with several calls. A larger call, such as a client's whole batch, is
+# sent alone.
 CALLS_BYTES_MAX = 512 * 2**10
 UNAUTHORIZED, UNAVAILABLE = 401, 503
-CONNECTIONS_MAX = 8_192  # a request that waits for something has one
+CONNECTIONS_MAX = 8_192  # each long poll holds one
 
-# What callers tell from other errors, by status.
+# The error types that callers distinguish, by status.
 _REFUSED = {404: NotFound, 503: Unavailable}
 _INDEFINITE = {504: NotReplicated}
 
@@ -49,7 +49,7 @@ Answer = TypeVar("Answer")
 
 
 class Failure(msgspec.Struct, array_like=True):
-    """An error on its way to the process that asked."""
+    """A serialized error, returned to the calling process."""
 
     definite: bool
     status: int
@@ -64,7 +64,7 @@ class Failure(msgspec.Struct, array_like=True):
 
     @classmethod
     def of(cls, error: Refused | Indefinite) -> Failure:
-        """An error as it is sent."""
+        """Serialize an error."""
         return cls(
             error.definite,
             error.status,
@@ -79,7 +79,7 @@ class Failure(msgspec.Struct, array_like=True):
         )
 
     def error(self) -> TallyringError:
-        """The error that it was."""
+        """Reconstruct the error."""
         error: Any
         if self.definite:
             kind = _REFUSED.get(self.status, Refused)
@@ -97,9 +97,9 @@ CALLS: dict[str, ShardCall[Any, Any]] = {}
 """All kinds of calls, by name."""
 
 Answered = tuple[bool, msgspec.Raw]
-"""Whether a call succeeded, and its answer or `Failure`."""
+"""Whether a call succeeded, and its result or `Failure`."""
 
-_answers = msgspec.msgpack.Decoder(list[Answered])
+_results = msgspec.msgpack.Decoder(list[Answered])
 _failure = msgspec.msgpack.Decoder(Failure)
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -125,7 +125,7 @@ def _unpack(decoder: msgspec.msgpack.Decoder[Any], packed: msgspec.Raw) -> Any:
 class Shards:
     """The shards of this region.
 
-    own: that of this process; NO_SHARD in a reader. count: how many there are.
+    own: the shard of this process; NO_SHARD in a reader. count: the number of shards.
     silent: the addresses that calls skip; the caller runs `silent.run()`.
 
     Args:
@@ -154,7 +154,9 @@ class Shards:
                 self._machines = self._machines or (config.advertise,)
             else:
                 self._listening = {
-                    self._mine(shard): url_of(f"http://{config.agent.listen}", shard - self.own)
+                    self._local_url(shard): url_of(
+                        f"http://{config.agent.listen}", shard - self.own
+                    )
                     for shard in range(self.count)
                 }
         self.read_s = (config.api if config else ApiSection()).shard_read_s
@@ -164,7 +166,7 @@ class Shards:
         self._session: aiohttp.ClientSession | None = None
         self.silent = SilentShards(self._responds)
         self._calls: Coalescer[tuple[int, str], tuple[bytes, float], Answered]
-        self._calls = Coalescer(self._ask, CALLS_MAX)
+        self._calls = Coalescer(self._send_calls, CALLS_MAX)
 
     @property
     def others(self) -> list[int]:
@@ -184,19 +186,19 @@ class Shards:
 
     @property
     def urls(self) -> list[str]:
-        """Where each shard was reached last, or is looked for first; none where there is one."""
+        """Each shard's last working URL, or else its local one; empty without shards."""
         if self.count == 1:
             return []
-        return [self._reached.get(shard) or self._mine(shard) for shard in range(self.count)]
+        return [self._reached.get(shard) or self._local_url(shard) for shard in range(self.count)]
 
-    def _mine(self, shard: int) -> str:
-        """Where a shard is if this machine runs it."""
+    def _local_url(self, shard: int) -> str:
+        """The URL that a shard has if this machine runs it."""
         return url_of(self._advertised, shard - self.own)
 
     def candidates(self, shard: int, *, local: bool = False) -> list[str]:
         """The URLs at which a shard may respond, in the order in which to try them."""
-        # This machine comes first, as the shard may be back; a closed port here refuses at once.
-        urls = [] if self.own == NO_SHARD else [self._mine(shard)]
+        # This machine comes first, as the shard may be back; a closed port fails at once.
+        urls = [] if self.own == NO_SHARD else [self._local_url(shard)]
         if shard != self.own and not local:
             urls += [self._reached[shard]] if shard in self._reached else []
             urls += (url_of(machine, shard) for machine in self._machines)
@@ -219,61 +221,61 @@ class Shards:
     async def ask(
         self, shard: int, name: str, request: bytes, *, waits: bool = False, local: bool = False
     ) -> msgspec.Raw:
-        """The answer of another shard to a call.
+        """Call another shard, and return its encoded result.
 
         Args:
-            waits: for more than that shard's own work: no other call is to wait with it.
+            waits: the call may block on an event, so it must not be batched with others.
             local: never use another machine's copy of the shard.
 
         Raises:
-            Refused, Indefinite: as the shard says, or where it can't be reached.
+            Refused, Indefinite: the shard's error, or it is unreachable.
         """
         call = request, asyncio.get_running_loop().time()
         if local:
-            ((succeeded, answer),) = await self._ask_part(shard, name, (request,), local=True)
+            ((succeeded, answer),) = await self._send_batch(shard, name, (request,), local=True)
         elif waits or self._reached.get(shard) in self.silent:  # do not queue behind a hung call
-            ((succeeded, answer),) = await self._ask((shard, name), (call,))
+            ((succeeded, answer),) = await self._send_calls((shard, name), (call,))
         else:
             succeeded, answer = await self._calls.ask((shard, name), call)
         if not succeeded:
             raise _failure.decode(answer).error()
         return answer
 
-    async def _ask(
+    async def _send_calls(
         self, subject: tuple[int, str], calls: Sequence[tuple[bytes, float]]
     ) -> Sequence[Answered]:
-        """Send calls that wait together, in as many requests as they need.
+        """Send a batch of calls, in as many requests as their size needs.
 
-        Those that had to wait too long for earlier requests are refused: the shard hangs.
+        Calls that waited too long for earlier requests are rejected, because the shard is hung.
 
         Args:
             calls: each with the time at which it was made, the oldest first.
         """
-        answers, asked_s = list[Answered](), calls[0][1]
-        for part in _parts([request for request, _ in calls]):
+        results, queued_s = list[Answered](), calls[0][1]
+        for batch in _batches([request for request, _ in calls]):
             try:
-                if asyncio.get_running_loop().time() - asked_s > WAITED_S:
-                    why = f"shard {subject[0]} is not responding"
-                    raise Unavailable("busy", why, hint="retry in a few seconds")
-                answers += await self._ask_part(*subject, part)
+                if asyncio.get_running_loop().time() - queued_s > WAITED_S:
+                    message = f"shard {subject[0]} is not responding"
+                    raise Unavailable("busy", message, hint="retry in a few seconds")
+                results += await self._send_batch(*subject, batch)
             except (Refused, Indefinite) as error:  # the calls before it may have succeeded
                 failure = msgspec.Raw(_encode(Failure.of(error)))
-                answers += [(False, failure)] * len(part)
-        return answers
+                results += [(False, failure)] * len(batch)
+        return results
 
-    async def _ask_part(
+    async def _send_batch(
         self, shard: int, name: str, requests: Sequence[bytes], *, local: bool = False
     ) -> list[Answered]:
         body = _encode([msgspec.Raw(request) for request in requests])
         status, results = await self._post(shard, PATH + name, body, local=local)
         if status == 404:
             raise version_mismatch(shard)
-        why = f"shard {shard} returned HTTP status {status}"
+        message = f"shard {shard} returned HTTP status {status}"
         if status == 500:  # one of the calls failed; others may have been counted
-            raise Indefinite(why)
+            raise Indefinite(message)
         if status != 200:
-            raise Unavailable("busy", why)
-        return _answers.decode(results)
+            raise Unavailable("busy", message)
+        return _results.decode(results)
 
     async def _post(self, shard: int, path: str, body: bytes, *, local: bool) -> tuple[int, bytes]:
         """Send a request to a shard, on whichever machine it runs; returns status and body.
@@ -285,12 +287,12 @@ class Shards:
         timeout = aiohttp.ClientTimeout(TIMEOUT_S, connect=self.read_s)
         ring = name_of_shard(self._ring, shard, self.count)
         token = shard_token(self._secrets()[0], self._region, ring)
-        signed = {"Authorization": f"{SHARD} {token}"}
+        headers = {"Authorization": f"{SHARD} {token}"}
         problem = "is unreachable"
         for url in self.candidates(shard, local=local):
             try:
                 async with self.request(
-                    "POST", url, path, data=body, headers=signed, timeout=timeout
+                    "POST", url, path, data=body, headers=headers, timeout=timeout
                 ) as response:
                     if response.status == UNAUTHORIZED:
                         continue  # it is another shard, or of another region
@@ -364,24 +366,24 @@ def version_mismatch(shard: int | None = None) -> Unavailable:
     )
 
 
-def _parts(requests: Sequence[bytes]) -> Iterator[list[bytes]]:
-    """Requests in parts of up to CALLS_BYTES_MAX."""
-    part, size = list[bytes](), 0
+def _batches(requests: Sequence[bytes]) -> Iterator[list[bytes]]:
+    """Split requests into batches of up to CALLS_BYTES_MAX."""
+    batch, size = list[bytes](), 0
     for request in requests:
-        if part and size + len(request) > CALLS_BYTES_MAX:
-            yield part
-            part, size = [], 0
-        part.append(request)
+        if batch and size + len(request) > CALLS_BYTES_MAX:
+            yield batch
+            batch, size = [], 0
+        batch.append(request)
         size += len(request)
-    yield part
+    yield batch
 
 
 class ShardCall(Generic[Request, Answer]):
-    """A call that each shard answers from its own data; decorates the function that does.
+    """A call that each shard serves from its own data. An instance decorates its handler.
 
     Args:
         request, answer: their types.
-        writes: whether it changes anything: then a lost answer leaves the outcome open.
+        writes: whether it changes data, so that a lost response makes the outcome indefinite.
         is_read: whether it times out after `api.shard_read_s`, so that older ranks can be served.
     """
 
@@ -398,15 +400,15 @@ class ShardCall(Generic[Request, Answer]):
         self._writes = writes
         self._is_read = is_read
         self._requests = msgspec.msgpack.Decoder(request)
-        self._answers = msgspec.msgpack.Decoder(answer)
-        self._function: Callable[[Any, Request], Awaitable[Answer]]
+        self._results = msgspec.msgpack.Decoder(answer)
+        self._handler: Callable[[Any, Request], Awaitable[Answer]]
         CALLS[name] = self
 
     def __call__(
         self, function: Callable[[Any, Request], Awaitable[Answer]]
     ) -> Callable[[Any, Request], Awaitable[Answer]]:
-        """Answer the call with this function of the agent's services and the request."""
-        self._function = function
+        """Register the handler, which takes the agent's services and the request."""
+        self._handler = function
         return function
 
     async def ask(
@@ -418,7 +420,7 @@ class ShardCall(Generic[Request, Answer]):
         waits: bool = False,
         local: bool = False,
     ) -> Answer:
-        """The answer of another shard, as `Shards.ask`; for reads it raises Refused alone."""
+        """Call another shard, like `Shards.ask`. A read raises only Refused."""
         try:
             async with asyncio.timeout(shards.read_s if self._is_read else None):
                 answer = await shards.ask(
@@ -427,28 +429,28 @@ class ShardCall(Generic[Request, Answer]):
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise
-            why = f"shard {shard} did not respond: {words_of(error)}"
-            raise Unavailable("busy", why, hint="retry shortly") from None
-        return _unpack(self._answers, answer)  # type: ignore[no-any-return]
+            message = f"shard {shard} did not respond: {words_of(error)}"
+            raise Unavailable("busy", message, hint="retry shortly") from None
+        return _unpack(self._results, answer)  # type: ignore[no-any-return]
 
     async def ask_local(self, services: Any, shard: int, request: Request) -> Answer:
         """Call a shard's process on this machine, which may be the current process."""
         if shard == services.shards.own:
-            return await self._function(services, request)
+            return await self._handler(services, request)
         return await self.ask(services.shards, shard, request, local=True)
 
     async def ask_others(self, shards: Shards, request: Request) -> list[Answer]:
-        """The answers of all other shards, in their order; or the first error."""
+        """Call all other shards; returns their results in order, or raises the first error."""
         return await asyncio.gather(*(self.ask(shards, shard, request) for shard in shards.others))
 
     async def answer(self, services: Any, request: msgspec.Raw) -> tuple[bool, object]:
-        """Answer a call of another shard."""
+        """Serve a call from another shard."""
         try:
             decoded = _unpack(self._requests, request)
         except msgspec.ValidationError:
             return False, Failure.of(version_mismatch(services.shards.own))
         try:
-            result = await self._function(services, decoded)
+            result = await self._handler(services, decoded)
             return True, msgspec.Raw(_pack(result))
         except (Refused, Indefinite) as error:
             return False, Failure.of(error)

@@ -36,9 +36,9 @@ async def dispatch(region: Region, name: str, body: bytes) -> bytes:
 
 
 @SHARD_POLICY
-async def _policy(region: Region, asked: PolicyAsked) -> PolicyRows:
-    """What has changed in the policy of shard 0."""
-    return await region.policy.answer(asked)
+async def _policy(region: Region, request: PolicyAsked) -> PolicyRows:
+    """Return the changes to the policy of shard 0."""
+    return await region.policy.answer(request)
 
 
 @READER_POLICY
@@ -71,7 +71,7 @@ async def _standings(region: Region, request: ShardMembers) -> list[Standing | N
 
 
 def _placed(region: Region, request: ShardMembers) -> BoardWindow:
-    """The window, if this shard knows its board in the same form; else `rebuilding`."""
+    """Resolve the window; raises `rebuilding` if this shard has another definition."""
     board = region.queue.state.catalog.find(request.board)
     if (
         board is None

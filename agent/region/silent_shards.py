@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-PAUSE_S = 0.1  # the least time between the starts of two probes
+PAUSE_S = 0.1  # the minimum time between the starts of two probes
 
 
 class SilentShards:
-    """Supports `url in silent`. Nothing is silent unless `run` is running.
+    """Supports `url in silent`. Addresses are marked only while `run` is running.
 
     Args:
         responds: probes a URL, within a timeout.
@@ -21,15 +21,15 @@ class SilentShards:
 
     def __init__(self, responds: Callable[[str], Awaitable[bool]]) -> None:
         self._responds = responds
-        self._silent: set[str] = set()
+        self._unresponsive: set[str] = set()
         self._suspects: set[str] = set()
         self._unprobed: asyncio.Queue[str] = asyncio.Queue()
 
     def __contains__(self, url: object) -> bool:
-        return url in self._silent
+        return url in self._unresponsive
 
     def suspect(self, url: str) -> None:
-        """Have an address probed, unless that is under way."""
+        """Schedule a probe of an address, unless one is pending."""
         if url not in self._suspects:
             self._suspects.add(url)
             self._unprobed.put_nowait(url)
@@ -44,8 +44,8 @@ class SilentShards:
         clock = asyncio.get_running_loop().time
         next_s = clock() + PAUSE_S
         while not await self._responds(url):
-            self._silent.add(url)
+            self._unresponsive.add(url)
             await asyncio.sleep(next_s - clock())
             next_s = clock() + PAUSE_S
-        self._silent.discard(url)
+        self._unresponsive.discard(url)
         self._suspects.discard(url)

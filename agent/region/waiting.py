@@ -1,7 +1,7 @@
 """Reads after a write (`?after=POSITION`): wait until the agent and Redis include it.
 
-The order matters. The write may have created or reset the board, so the window of the read is found
-after this agent has the write. Redis may get that window a moment later. Where the write went to
+The order matters. The write may have created or reset the board, so the read resolves its window
+after this agent has the write. Redis may get that window a moment later. If the write went to
 several shards, each waits for its part.
 """
 
@@ -34,31 +34,31 @@ SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
 
 
 def deadline(region: RankRegion) -> float:
-    """Until when a request that comes now may wait, by the event loop's clock."""
+    """The deadline of a request that arrives now, on the event loop's clock."""
     return asyncio.get_running_loop().time() + region.config.api.after_wait_s
 
 
 async def stored_after(region: Region, after: str, until_s: float) -> None:
-    """Wait until this shard's database includes its part of a write; or `too_stale`."""
+    """Wait until this shard's database includes its part of a write, or raise `too_stale`."""
     position = parse_position(after, region.shards.count).get(region.shards.own)
     if position is not None:
-        await _stored(region, position, until_s)
+        await _wait_until_stored(region, position, until_s)
 
 
 async def shown_after(
     region: RankRegion, after: str, board: str, window: str | None, until_s: float
 ) -> BoardWindow:
-    """Find a window once its ranks include the write position `after`; or `too_stale`."""
+    """Resolve a window once its ranks include the position `after`, or raise `too_stale`."""
     shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
     positions = parse_position(after, shards.count)
-    here = positions.pop(shards.own, None)
+    own_position = positions.pop(shards.own, None)
     waits: list[Awaitable[object]] = [
-        _shown_elsewhere(region, shard, Awaited(position, board, window, left_s))
+        _wait_for_other_shard(region, shard, Awaited(position, board, window, left_s))
         for shard, position in positions.items()
     ]
-    if here is not None:
+    if own_position is not None:
         waits.append(
-            SHARD_AFTER.ask_local(region, shards.own, Awaited(here, board, window, left_s))
+            SHARD_AFTER.ask_local(region, shards.own, Awaited(own_position, board, window, left_s))
         )
     try:
         await asyncio.gather(*waits)
@@ -66,11 +66,11 @@ async def shown_after(
     except NotFound:
         if await region.refresh_policy():
             raise
-        why = "shard 0 did not respond, so this reader may lack the board's newest definition"
-        raise Unavailable("busy", why, hint="retry shortly") from None
+        message = "shard 0 did not respond, so this reader may lack the board's newest definition"
+        raise Unavailable("busy", message, hint="retry shortly") from None
 
 
-async def _shown_elsewhere(region: RankRegion, shard: int, awaited: Awaited) -> None:
+async def _wait_for_other_shard(region: RankRegion, shard: int, awaited: Awaited) -> None:
     """Wait until this process reads another shard's write from Redis."""
     sets, (position, board, window, _) = region.ranks.sets, awaited
     try:
@@ -89,12 +89,12 @@ async def _shown_elsewhere(region: RankRegion, shard: int, awaited: Awaited) -> 
 
 
 @SHARD_AFTER
-async def _shown(region: Region, awaited: Awaited) -> bool:
-    """Wait until the ranks of this shard include a write; or `too_stale`."""
+async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
+    """Wait until the ranks of this shard include a write, or raise `too_stale`."""
     position, board, window, left_s = awaited
     clock = asyncio.get_running_loop().time
     until_s = clock() + left_s
-    await _stored(region, position, until_s)
+    await _wait_until_stored(region, position, until_s)
     stamp = (position.inc, position.seq)
     lsn = position.lsn if position.inc == region.queue.state.inc else None
     while True:
@@ -103,7 +103,7 @@ async def _shown(region: Region, awaited: Awaited) -> bool:
         if left_s <= 0 or not await region.projector.wait_for(
             placed.board.name, placed.window.id, left_s, lsn=lsn, stamp=stamp
         ):
-            raise _late(region, position)
+            raise _too_stale(region, position)
         region.ranks.require_newest()
         try:
             await region.ranks.local_size(placed)
@@ -115,18 +115,18 @@ async def _shown(region: Region, awaited: Awaited) -> bool:
         await asyncio.sleep(POLL_S)
 
 
-async def _stored(region: Region, position: Position, until_s: float) -> None:
+async def _wait_until_stored(region: Region, position: Position, until_s: float) -> None:
     try:
         with region.peers.waiting():
             async with asyncio.timeout_at(until_s):
-                # An event for each commit would burden every write for a read that is rare.
+                # Polling, because an event per commit would slow every write for a rare read.
                 while not position.covered(region.queue.state):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
     except TimeoutError:
-        raise _late(region, position) from None
+        raise _too_stale(region, position) from None
 
 
-def _late(region: Region, position: Position) -> Unavailable:
+def _too_stale(region: Region, position: Position) -> Unavailable:
     return Unavailable(
         "too_stale",
         f"after: write {str(position)!r} did not become visible on this agent within"

@@ -56,10 +56,10 @@ class EntryAnswer(msgspec.Struct):
 class Counted(NamedTuple):
     """The outcome of entries in one shard, or in all.
 
-    answers: one for each entry, in the order of their groups, and of a request in its own order;
-        None where it was refused.
-    refused: why, by the entry's place in the request.
-    position: of the commit. fresh: what the answers include.
+    answers: one per entry, in group order for a shard and in request order for a whole request;
+        None for a rejected entry.
+    refused: the errors, by the entry's index in the request.
+    position: of the commit. fresh: which writes the scores include.
     """
 
     answers: Sequence[EntryAnswer | None]
@@ -81,9 +81,9 @@ class WriteOptions(msgspec.Struct, frozen=True):
 
 
 class ShardEntries(msgspec.Struct, array_like=True):
-    """Entries for another shard: (board, entries, their places in the request).
+    """Entries for another shard: (board, entries, their indexes in the request).
 
-    media: of the request; `data` of each entry is in it, as bytes.
+    media: the request's media type, in which each entry's `data` is encoded.
     """
 
     groups: list[tuple[str, list[Entry], list[int]]]
@@ -124,8 +124,8 @@ async def write(
     errors, answers = [*refused, *counted.refused], counted.answers
     if len(groups) != 1 or refused:
         places = [index for group in groups for index in group.indexes]
-        by_place = dict(zip(places, answers, strict=True))
-        answers = [by_place.get(at) for at in range(len(places) + len(refused))]
+        by_index = dict(zip(places, answers, strict=True))
+        answers = [by_index.get(at) for at in range(len(places) + len(refused))]
     errors.sort(key=lambda error: error.index)
     return counted._replace(answers=answers, refused=errors)
 
@@ -134,7 +134,7 @@ async def _count(
     region: Region, groups: Sequence[Group], options: WriteOptions | ShardEntries
 ) -> Counted:
     """Count entries in this shard; raises as `write`."""
-    counts, catalog, given = region.counts, region.queue.state.catalog, groups
+    counts, catalog, requested = region.counts, region.queue.state.catalog, groups
     size = sum([len(group.entries) for group in groups])
     errors: list[EntryError] = []
     try:
@@ -158,9 +158,9 @@ async def _count(
     assert isinstance(written, Written)
     notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(groups)
     skipped = [
-        group.indexes[place]
-        for group, about in zip(groups, notes, strict=True)
-        for place, note in about.items()
+        group.indexes[offset]
+        for group, group_notes in zip(groups, notes, strict=True)
+        for offset, note in group_notes.items()
         if note.skipped
     ]
     if written.refused or skipped:
@@ -177,13 +177,13 @@ async def _count(
     if len(groups) == 1 and not errors:  # the hot path
         answers = _answers(receipt, groups[0], written.scores[0], notes[0])
     else:
-        by_place: dict[int, EntryAnswer] = {}
-        for group, scores, about in zip(groups, written.scores, notes, strict=True):
-            shown = _answers(receipt, group, scores, about)
-            by_place.update(zip(group.indexes, shown, strict=True))
+        by_index: dict[int, EntryAnswer] = {}
+        for group, scores, group_notes in zip(groups, written.scores, notes, strict=True):
+            results = _answers(receipt, group, scores, group_notes)
+            by_index.update(zip(group.indexes, results, strict=True))
         for refused in errors:
-            by_place.pop(refused.index, None)
-        answers = [by_place.get(index) for group in given for index in group.indexes]
+            by_index.pop(refused.index, None)
+        answers = [by_index.get(index) for group in requested for index in group.indexes]
     state = receipt.state
     return Counted(answers, errors, region.position(state), region.freshness.of(state))
 
@@ -195,20 +195,20 @@ async def _count_in_shards(
     shards, (media, partial, replicated, token) = region.shards, msgspec.structs.astuple(options)
     parts: dict[int, list[tuple[str, list[Entry], list[int]]]] = {}
     for group in groups:
-        of_group: dict[int, tuple[str, list[Entry], list[int]]] = {}
+        by_shard: dict[int, tuple[str, list[Entry], list[int]]] = {}
         for index, entry in zip(group.indexes, group.entries, strict=True):
             shard = shards.of(entry.member)
-            part = of_group.get(shard)
+            part = by_shard.get(shard)
             if part is None:
-                part = of_group[shard] = (group.board, [], [])
+                part = by_shard[shard] = (group.board, [], [])
                 parts.setdefault(shard, []).append(part)
             part[1].append(entry)
             part[2].append(index)
 
     async def count(shard: int) -> Counted:
         if shard == shards.own:
-            mine = [Group(*part) for part in parts[shard]]
-            return await _count(region, mine, options)
+            own_groups = [Group(*part) for part in parts[shard]]
+            return await _count(region, own_groups, options)
         sent = [(board, [*map(sendable, entries)], at) for board, entries, at in parts[shard]]
         request = ShardEntries(sent, media, partial, replicated, token)
         return await SHARD_COUNT.ask(shards, shard, request, waits=replicated)
@@ -221,9 +221,9 @@ async def _count_in_shards(
 
 
 def sendable(entry: Entry) -> Entry:
-    """An entry for another shard: its group names the board, and `data` is bytes.
+    """Copy an entry for another shard: its group names the board, and `data` is bytes.
 
-    msgpack has no integers beyond 64 bits. The greatest that it has is refused just so.
+    Integers are clamped to msgpack's 64 bits. A clamped value is rejected like the original.
     """
     sent = Entry(*_entry_fields(entry))
     if sent.data is not None:
@@ -253,13 +253,13 @@ def _merged(
     places: Mapping[int, Sequence[int]],
     groups: Sequence[Group],
 ) -> Counted:
-    """The outcome of all shards; an error where each of them has one."""
+    """Merge the outcomes of the shards; raises if all of them failed."""
     counted = {at: each for at, each in outcomes.items() if isinstance(each, Counted)}
     errors = [each for each in outcomes.values() if isinstance(each, BaseException)]
     for error in errors:
         if not counted or not isinstance(error, Refused | Indefinite):
-            doubtful = (each for each in errors if not isinstance(each, Refused))
-            first = next(doubtful, error)
+            indefinite = (each for each in errors if not isinstance(each, Refused))
+            first = next(indefinite, error)
             if isinstance(first, Refused | NotReplicated):
                 known = [
                     each.errors
@@ -287,23 +287,23 @@ def _merged(
 
 
 def refused_with(error: BaseException, places: Iterable[int]) -> list[EntryError]:
-    """The entries of a shard that refused them together, or may have lost its answer."""
+    """Build per-entry errors for a shard that rejected its batch or did not respond."""
     assert isinstance(error, Refused | Indefinite)
-    named = {each.index: each for each in getattr(error, "errors", ())}
+    by_index = {each.index: each for each in getattr(error, "errors", ())}
     if isinstance(error, Indefinite):
         hint = "retry with the same `key` and `at`; without a key, a retry may count twice"
         text = f"the entry may have been counted: {error.detail}"
-        return [named.get(at) or EntryError(at, error.code, text, hint) for at in places]
+        return [by_index.get(at) or EntryError(at, error.code, text, hint) for at in places]
     code, text, hint = error.code, error.detail, error.hint
-    if named:
+    if by_index:
         code, hint = "not_counted", "resend this entry without the rejected one"
         text = f"not counted because another entry for the same shard was rejected: {text}"
-    return [named.get(at) or EntryError(at, code, text, hint) for at in places]
+    return [by_index.get(at) or EntryError(at, code, text, hint) for at in places]
 
 
 @SHARD_COUNT
 async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
-    """Count entries that another process of the region was sent."""
+    """Count entries that another process of the region forwarded."""
     for _, entries, _ in request.groups:
         restore_data(entries, request.media)
     groups = [Group(*group) for group in request.groups]
@@ -311,7 +311,7 @@ async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
 
 
 async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[EntryError]) -> None:
-    """Return when another region has confirmed the commit; or NotReplicated: it is stored here."""
+    """Wait until another region confirms the locally stored commit, or raise NotReplicated."""
     state, timeout_s = receipt.state, region.config.gossip.replicated_s
     if not await region.peers.replicated(state.inc, state.seq, timeout_s):
         raise NotReplicated(
@@ -327,8 +327,8 @@ def _answers(
 ) -> list[EntryAnswer]:
     entries: Sequence[Entry] = group.entries
     answers = [*map(EntryAnswer, map(_member_of, entries), scores)]
-    for place, note in notes.items():
-        answer = answers[place]
+    for offset, note in notes.items():
+        answer = answers[offset]
         if note.late:
             answer.late = list(note.late)
         if note.superseded:
