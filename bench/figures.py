@@ -104,7 +104,7 @@ def _lines(figure: Figure) -> Iterator[str]:
     yield line
     for name, values in figure.beside.items():
         line = f"{name}: {_three(values)}   ratio {figure.ratio(name):.3g}"
-        if name == figure.ratio_to:
+        if name == figure.ratio_to and figure.aim is not None:
             line += f"   aim {figure.aim}: {_met(figure)}"
         yield line
     if figure.note:

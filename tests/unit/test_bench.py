@@ -9,9 +9,10 @@ from math import inf
 from types import SimpleNamespace
 
 import pytest
+from rich.console import Console
 
 from bench import mix, requests, usage
-from bench.figures import Aim, Figure
+from bench.figures import Aim, Figure, show
 from bench.game import compared, parse_systems
 from bench.load import Clients, Load, LoadError
 from bench.rate_search import RateSearch
@@ -136,3 +137,8 @@ def test_a_round_with_stolen_cpu_time_is_marked(monkeypatch, stolen_s, is_marked
     times.now_s += 300
     times.steal += stolen_s
     assert bool(stolen.mark()) is is_marked
+
+
+def test_a_ratio_without_an_aim_is_shown(capsys):
+    show([Figure("cost", "µs", (6,), None, {"other": (2,)}, "other")], Console())
+    assert capsys.readouterr().out.endswith("ratio 3\n")
