@@ -484,8 +484,9 @@ class MaterialisedWindows:
         """Write members beside a window's sets; returns those with new scores."""
         if not window.placed.definition.groups and not window.has_details:
             return rows
-        rows, hides, scope = [*rows], self.policy.hides, window.placed.scope
-        hidden = {row.member for row in rows if hides(row.member, scope)}
+        rows, policy, scope = [*rows], self.policy, window.placed.scope
+        suspects = rows if policy.bans or policy.erased else ()
+        hidden = {row.member for row in suspects if policy.hides(row.member, scope)}
         for key in keys:
             self.index(window, key, rows, change, hidden)
         return [row for row in rows if not row.keeps_score]
