@@ -222,9 +222,7 @@ def assemble(
         queue=queue,
         readers=readers,
         ranks=ranks,
-        standings=Standings(
-            readers, shards, ranks, rank_store.reads if config.redis.details else None
-        ),
+        standings=Standings(readers, shards),
         projector=projector,
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,

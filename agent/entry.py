@@ -307,13 +307,19 @@ def rfc3339(ms: int) -> str:
     """
     if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
         ms = min(max(ms, TIME_MS_MIN), TIME_MS_MAX)
-    return _second(ms // 1_000) + _FRACTIONS[ms % 1_000]
+    return (
+        f"{_date(ms // _DAY_MS)}{_MINUTES[ms // 60_000 % 1_440]}"
+        f"{_SECONDS[ms // 1_000 % 60]}{_FRACTIONS[ms % 1_000]}"
+    )
 
 
+# Every row of a page has a time, and `datetime` would format it at several times the cost.
+_DAY_MS = 86_400_000
+_MINUTES = [f"T{hour:02}:{minute:02}:" for hour in range(24) for minute in range(60)]
+_SECONDS = [f"{second:02}" for second in range(60)]
 _FRACTIONS = [f".{ms:03}Z" for ms in range(1_000)]
 
 
 @lru_cache(4_096)
-def _second(seconds: int) -> str:
-    """A page shows many times that lie close together, and making one is most of its cost."""
-    return (_EPOCH + timedelta(seconds=seconds)).isoformat()[:19]
+def _date(days: int) -> str:
+    return (_EPOCH + timedelta(days=days)).date().isoformat()

@@ -29,7 +29,7 @@ from agent.errors import Refused, Unauthorized
 from agent.limits import LIVE_URL_S
 from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
-from agent.service.groups import ranks_within
+from agent.service.groups import selected
 from agent.service.profile_rows import add_profiles
 from agent.service.rank_change import compare_ranks
 from agent.service.ranks import find_window, page_answer
@@ -70,7 +70,7 @@ async def _find_board(call: RankCall, after: str | None = None) -> str:
     request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
     board = (await dispatch(call.services, call.caller, find_window, request)).board
     placed = call.services.window(board, request.window)
-    ranks_within(call.services, placed, call.query["group"], is_page=True)
+    selected(placed, call.query["group"], is_page=True)
     await compare_ranks(call.services, placed, call.query["compare"], ())
     return board
 
@@ -136,7 +136,9 @@ async def show_live(call: RankCall) -> Stream:
 
     async def read_top() -> tuple[str, bytes]:
         now = services.window(name, window)
-        page = await page_answer(services, now, limit, group, query["compare"])
+        page = await page_answer(
+            services, now, limit, group, query["compare"], profiles=query["profiles"]
+        )
         if query["profiles"]:
             await add_profiles(services, page)
         return _id_of(page, now.board.generation), encode(page, JSON)

@@ -1,9 +1,4 @@
-"""Request coalescing: concurrent requests about one subject are answered by one call.
-
-The first caller waits for one turn of the event loop, and for an earlier call about the same
-subject. Requests that arrive until then join its batch. On a busy loop each turn adds latency, so
-small batches wait no longer than that, and a caller that expects no company can skip the turn.
-"""
+"""Request coalescing: a subject has one call in flight, and later requests share the next."""
 
 from __future__ import annotations
 
@@ -13,43 +8,40 @@ from typing import Generic, TypeVar
 
 from agent.errors import copy_of
 
-LINGER_MAX = 4  # extra waits for a growing batch
-LINGER_REQUESTS_MIN = 6  # a batch of this size indicates that CPU time matters more than latency
-
 Subject = TypeVar("Subject", bound=Hashable)
 Request = TypeVar("Request")
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
 class _Abandoned(Exception):
-    """The caller that led the batch was cancelled: the others ask again."""
+    """The caller that led the batch was cancelled, so the others must form a new one."""
 
 
-class Coalescer(Generic[Subject, Request, Answer]):
-    """Collects requests about a subject; `call` answers up to `requests_max` of them, in order."""
+class Coalescer(Generic[Subject, Request, Result]):
+    """Collects requests about a subject; `call` serves up to `requests_max` of them, in order.
+
+    Args:
+        at_once: start a call without waiting for the other requests of this turn of the event loop.
+    """
 
     def __init__(
         self,
-        call: Callable[[Subject, Sequence[Request]], Awaitable[Sequence[Answer]]],
+        call: Callable[[Subject, Sequence[Request]], Awaitable[Sequence[Result]]],
         requests_max: int,
+        *,
+        at_once: bool = False,
     ) -> None:
         self._call = call
         self._requests_max = requests_max
+        self._at_once = at_once
         # The batch that can be joined: its requests, and a future for each but the first.
-        self._open: dict[Subject, tuple[list[Request], list[asyncio.Future[Answer]]]] = {}
+        self._open: dict[Subject, tuple[list[Request], list[asyncio.Future[Result]]]] = {}
         # While a call runs, the futures of the batches that wait for it.
         self._calling: dict[Subject, list[asyncio.Future[None]]] = {}
 
-    async def ask(
-        self, subject: Subject, request: Request, *, alone: bool = False, limit: int | None = None
-    ) -> Answer:
-        """The answer to one request. What `call` raises, every request of the batch gets.
-
-        alone: no other request is expected in this turn of the event loop.
-        limit: replaces `requests_max` as the size of a batch that this request no longer joins.
-        """
-        limit = limit or self._requests_max
-        while (batch := self._open.get(subject)) and len(batch[0]) < limit:
+    async def ask(self, subject: Subject, request: Request) -> Result:
+        """The result of one request. If `call` raises, every request of the batch does."""
+        while (batch := self._open.get(subject)) and len(batch[0]) < self._requests_max:
             batch[0].append(request)
             try:
                 return await _enlisted(batch[1])
@@ -59,18 +51,16 @@ class Coalescer(Generic[Subject, Request, Answer]):
         following = None
         try:
             try:
-                if not alone:
+                if not self._at_once:
                     await asyncio.sleep(0)
                 while subject in self._calling:
                     await _enlisted(self._calling[subject])
-                following = self._calling[subject] = []
-                if len(requests) >= LINGER_REQUESTS_MIN:
-                    await self._linger(requests, limit)
             finally:
                 if self._open.get(subject) is batch:
                     del self._open[subject]
-            first, *others = await self._call(subject, requests)
-        except BaseException as error:  # every caller of the batch gets it, whatever it is
+            following = self._calling[subject] = []
+            results = await self._call(subject, requests)
+        except BaseException as error:
             _fail(waiting, error if isinstance(error, Exception) else _Abandoned())
             raise
         finally:
@@ -79,29 +69,19 @@ class Coalescer(Generic[Subject, Request, Answer]):
                 for turn in following:
                     if not turn.done():
                         turn.set_result(None)
-        for future, answer in zip(waiting, others, strict=True):
+        for at, future in enumerate(waiting, 1):
             if not future.done():
-                future.set_result(answer)
-        return first
-
-    async def _linger(self, requests: list[Request], limit: int) -> None:
-        """Wait while the batch keeps growing: a call costs far more than a request in it."""
-        size = 1
-        for _ in range(LINGER_MAX):
-            if not size < len(requests) < limit:
-                return
-            size = len(requests)
-            await asyncio.sleep(0)  # a request needs two turns from its socket to its handler
-            await asyncio.sleep(0)
+                future.set_result(results[at])
+        return results[0]
 
 
-def _fail(futures: list[asyncio.Future[Answer]], error: Exception) -> None:
+def _fail(futures: list[asyncio.Future[Result]], error: Exception) -> None:
     for future in futures:
         if not future.done():
             future.set_exception(copy_of(error))
 
 
-def _enlisted(futures: list[asyncio.Future[Answer]]) -> asyncio.Future[Answer]:
+def _enlisted(futures: list[asyncio.Future[Result]]) -> asyncio.Future[Result]:
     """Append a new future to a list, and return it."""
     futures.append(asyncio.get_running_loop().create_future())
     return futures[-1]

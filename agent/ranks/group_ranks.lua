@@ -1,11 +1,11 @@
--- Reads the group indexes of a window; see group_ranks.py. Prepended to ranks.lua.
+-- Reads the group indexes of a window; see group_index.py. Prepended to ranks.lua.
 --
 -- sets     the shards' sets, each with its `meta` key and the `index` and `states` keys
--- Returns  the step's parts, one per shard, or {false} if an index cannot be used
+-- Returns  the step's parts, or {false} if an index cannot be used
 local function group_step(step, sets, home, low, shared)
   local call = redis.call
-  local kind, above, below = step[1], step[4], step[5]
-  local layout, position, name, member, key = unpack(step[3])
+  local kind, member, above, below = step[1], step[3], step[4], step[5]
+  local layout, position, name = unpack(step[8])
   local NO_ID, NO_SCORE = '\0\0\0\0', '\0\0\0\0\0\0\0\0'
   for _, set in ipairs(sets) do
     if set.layout == nil then
@@ -17,7 +17,6 @@ local function group_step(step, sets, home, low, shared)
     end
   end
 
-  local parts = {}
   local function id_of(set, group)
     return call('HMGET', set.states, '\0n' .. group)[1]
   end
@@ -35,7 +34,8 @@ local function group_step(step, sets, home, low, shared)
     return (tonumber(string.match(record or '', '^%d+')) or size) - size
   end
 
-  if kind == 'group_list' then -- `name` is the grouping's prefix, and `member` the last value
+  if kind == 'groups' then -- `name` is the grouping's prefix, and `member` the last value
+    local parts = {}
     for _, set in ipairs(sets) do
       local first, last = '(' .. NO_ID .. name .. member, '(' .. NO_ID .. name .. '\255'
       for _, element in ipairs(call('ZRANGE', set.index, first, last, 'BYLEX', 'LIMIT', 0, below)) do
@@ -49,12 +49,12 @@ local function group_step(step, sets, home, low, shared)
   end
 
   -- Without a sort key, the anchor is the member's own row. With one, `home` has been read.
-  local home_id, skipped
-  if kind ~= 'group_range' and key == '' then
+  local key, home_id, skipped = step[6] and struct.pack('>I4I4', step[6] + 2 ^ 31, step[7])
+  if kind ~= 'range' and not key then
     local state = home and call('HMGET', home.states, member)[1] or ''
     key, home_id = string.sub(state, 1, 8), string.sub(state, 5 + 4 * position, 8 + 4 * position)
     if #home_id < 4 or home_id == NO_ID or key == NO_SCORE then
-      return parts
+      return {}
     end
     name = string.match(call('HMGET', home.states, '\0i' .. home_id)[1] or '', '^%d+:(.*)$')
     if not name then
@@ -64,6 +64,7 @@ local function group_step(step, sets, home, low, shared)
     skipped = home
   end
 
+  local slices, ahead, total, vacant = {}, 0, 0, 0
   for _, set in ipairs(sets) do
     local id = set ~= skipped and (set == home and home_id or id_of(set, name))
     if id then
@@ -76,15 +77,14 @@ local function group_step(step, sets, home, low, shared)
         return call('ZLEXCOUNT', set.index, '(' .. id .. sort_key .. (other or '\255'), stop)
       end
       local size = call('ZLEXCOUNT', set.index, start, stop)
-      local first, better, rows = above, 0, {}
-      if kind == 'group_rank' then
-        first = count_before(key, not shared and member or nil)
+      total, vacant = total + size, vacant + vacant_seats(set, name, id, size)
+      if kind == 'rank' then
+        ahead = ahead + count_before(key, not shared and member or nil)
       else
-        local last = above + below - 1
-        if kind == 'group_around' then
-          -- The extra row above tells merge.py whether a tie extends beyond the slice.
+        local first, last, better, rows = above, above + below - 1, 0, {}
+        if kind == 'around' then -- as slice_around in ranks.lua
           local count = count_before(key, member)
-          first, last = math.max(0, count - above - 1), count + below
+          first, last = math.max(0, count - above - (shared and 1 or 0)), count + below
         end
         last = math.min(last, size - 1)
         if first <= last then
@@ -95,9 +95,9 @@ local function group_step(step, sets, home, low, shared)
           rows = call(low and 'ZRANGE' or 'ZREVRANGE', set.index, base + first, base + last)
           better = shared and count_before(string.sub(rows[1], 5, 12)) or 0
         end
+        slices[#slices + 1] = {set.shard, first, better, rows}
       end
-      parts[#parts + 1] = {set.shard, name, key, size, first, better, rows, vacant_seats(set, name, id, size)}
     end
   end
-  return parts
+  return {{home_id and key or false, ahead, slices, name, total, vacant}}
 end

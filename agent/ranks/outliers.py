@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.boards.catalog import BoardWindow
-from agent.ranks.reads import Ranked, Ranks
+from agent.ranks.reads import Ranks
+from agent.ranks.views import Ranked
 
 MEMBERS_MIN = 20  # with fewer, quartiles are not meaningful
 SPREADS = 3

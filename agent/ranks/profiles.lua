@@ -1,24 +1,16 @@
--- Reads profiles of one shard; see agent/ranks/profiles.py.
+-- Reads profiles of one shard; see agent/ranks/profiles.py. Follows lookups.lua.
 --
 -- KEYS     the watermark and the hash of profiles
 -- ARGV[1]  msgpack: the members
 -- ARGV[2]  the ring, and ARGV[3] the region, that must own the watermark
--- Returns  a status letter followed by a JSON array with a profile or null per member:
---          C (current), S (stale: filled before a takeover), or only M (missing)
-local members = cmsgpack.unpack(ARGV[1])
-local tenure, ring, region, is_used =
-  unpack(redis.call('HMGET', KEYS[1], 'tenure', 'ring', 'region', 'profiles'))
-local filled_in = redis.call('HMGET', KEYS[2], '')[1]
-if not tenure or ring ~= ARGV[2] or region ~= ARGV[3] or (is_used and not filled_in) then
+-- Returns  a status letter followed by a JSON array with a profile or null per member, or only M
+local ring, region = unpack(redis.call('HMGET', KEYS[1], 'ring', 'region'))
+local status = profiles_status(KEYS[1], KEYS[2])
+if status == 'M' or ring ~= ARGV[2] or region ~= ARGV[3] then
   return 'M'
 end
-local profiles = {}
-for first = 1, #members, 1000 do
-  local last = math.min(first + 999, #members)
-  local part = redis.call('HMGET', KEYS[2], unpack(members, first, last))
-  for i = 1, #part do
-    profiles[first + i - 1] = part[i] or 'null'
-  end
+local profiles = fields_of(KEYS[2], cmsgpack.unpack(ARGV[1]))
+for i = 1, #profiles do
+  profiles[i] = profiles[i] or 'null'
 end
-local status = (not filled_in or filled_in == tenure) and 'C' or 'S'
 return status .. '[' .. table.concat(profiles, ',') .. ']'

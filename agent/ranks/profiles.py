@@ -13,7 +13,7 @@ from agent.ranks.client import RankClient
 from agent.ranks.keys import TAGS, Keys
 from agent.ranks.scripts import Script, ScriptCall, pack
 
-READ_PROFILES = Script("profiles.lua")
+READ_PROFILES = Script("lookups.lua", "profiles.lua")
 MARKER = b""
 """The field with the tenure in which a hash was filled. A hash without it is incomplete."""
 

@@ -1,17 +1,16 @@
 """Rank reads over all shards: pages and members of a window, with the `as_of` of the same moment.
 
-Concurrent reads of one window share a script call. Scores are decoded from the numbers that made
-the order, so a page never contradicts itself. If Redis lacks any shard of the window as it is
-defined now, the read fails.
+Concurrent reads of one window share a script call, which also returns their rows' details and
+profiles if Redis has them. If Redis lacks any shard of the window as it is defined now, the read
+fails.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import repeat
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -20,65 +19,23 @@ from agent.config import Config
 from agent.errors import Malformed, Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
-from agent.ranks.details import needs_details
 from agent.ranks.keys import least_as_of
-from agent.ranks.merge import Merged, Row, Slice
-from agent.ranks.sorted_sets import OwnShard, Reading, SortedSets, Step, Watermarks
+from agent.ranks.shard_set import rebuilding
+from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
+from agent.ranks.steps import Reading, Selection, Step
+from agent.ranks.views import NoIndex, View, shared_ranks, view_of
 from agent.shards import NO_SHARD, shard_of
 
-QUERIES_MAX = 256  # in one call, during which Redis serves no other client
-# With shards, Redis does much of the work. In short calls it does so while responses are sent.
-# Reads that then call their rows' shards are exempt: each batch costs up to one call per shard.
-SHARDED_QUERIES_MAX = 32
-ROWS_MAX = 16_000  # per script call, over all shards, unless one query alone needs more
+READS_MAX = 64  # per script call
+ROWS_MAX = 16_000  # per script call, over all shards, unless one read alone needs more
+SMALL_ROWS_MAX = 32  # per shard; larger reads queue separately, so they do not delay small ones
 SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
 OFFSET_MAX = 10_000  # of a page on a sharded ring: each shard returns all rows up to there
 AMONG_MAX = 5_000  # members of one call; Lua's `unpack` takes 8,000
-_AROUND = ("around", "group_around")
+# Reads wait this long for the index of a new grouping, which is enough for a small window.
+INDEX_TRIES, INDEX_RETRY_S = 20, 0.05
 
-
-class Ranked(NamedTuple):
-    """One member on a board.
-
-    rank: from 1; with ties `shared`, equal scores share the best of their ranks (1, 2, 2, 4).
-    reached_ms: the start of the tick in which the score was reached; None with ties `shared` and
-        `member`, which keep no time.
-    clamped: the score stands at the end of what Redis carries; the true one may lie beyond.
-    composite: its sort key in the window's own encoding, whether or not the set is wide.
-    """
-
-    rank: int
-    member: str
-    score: int
-    reached_ms: int | None
-    clamped: bool
-    composite: int
-
-
-_ranked_of: Callable[[tuple[Any, ...]], Ranked] = partial(tuple.__new__, Ranked)  # no Python call
-
-
-class View(NamedTuple):
-    """A part of a window at one moment.
-
-    total: the members of the window. first: how many of them are before the first entry.
-    lsn, as_of: what the ranks include; `as_of` by region, in ms since 1970, None where nothing is
-        known of a region. A computed window may lag: then its `as_of` says so, and not its `lsn`.
-    member: the one that was asked for, among its neighbours; None where it is not on the board.
-    exact: whether the ranks are; else they are estimates.
-    group: the group that ranks and `total` refer to, if not the whole window.
-    vacant_seats: the members of that division that are not ranked, such as banned ones.
-    """
-
-    entries: tuple[Ranked, ...]
-    total: int
-    lsn: int
-    as_of: Mapping[str, int | None]
-    first: int = 0
-    member: Ranked | None = None
-    exact: bool = True
-    group: str | None = None
-    vacant_seats: int = 0
+Result = TypeVar("Result")
 
 
 class Cursor(NamedTuple):
@@ -89,24 +46,11 @@ class Cursor(NamedTuple):
     backward: bool
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Decoder:
-    """Interprets the parts that one family of steps returns.
-
-    anchored: for a split read, the step that locates a member, found in its shard, in the others.
-    """
-
-    view: Callable[[Reading, Step, Sequence[Any]], View]
-    anchored: Callable[[Reading, Step, Sequence[Any]], Step]
-
-
-_Subject = tuple[int, object, Decoder]  # the board's ID, the window, and the family of steps
-
-
 class Ranks:
     """Reads ranks from Redis. See `SortedSets` for the arguments and errors.
 
-    batch_size: of the last batch. After one of a single read, the next does not wait for more.
+    `group` restricts a read to a group; for a page it must have a name. `profiles` adds the rows'
+    profiles to the reading.
     """
 
     def __init__(
@@ -118,164 +62,194 @@ class Ranks:
         replica: RankClient | None = None,
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
-        self._coalescer: Coalescer[_Subject, tuple[BoardWindow, Step], View]
-        self._coalescer = Coalescer(self._answer, QUERIES_MAX)
-        self._is_sharded, self._has_details = config.ring.shards > 1, config.redis.details
-        self.batch_size = 1
-
-    async def page(self, placed: BoardWindow, offset: int, limit: int) -> View:
-        """At most `limit` members after the best `offset`, best first."""
-        skipped = self.skippable(offset, limit)
-        start = offset - skipped
-        return await self.run(
-            placed, Step("range", NO_SHARD, start, skipped, limit and start + limit)
+        self._coalescer: Coalescer[tuple[Source, bool], Step, View]
+        self._coalescer = Coalescer(
+            lambda queue, steps: self._views(queue[0], steps), READS_MAX, at_once=True
         )
 
-    def skippable(self, offset: int, limit: int) -> int:
-        """How many rows each shard can skip for a page.
+    def page(
+        self,
+        placed: BoardWindow,
+        offset: int,
+        limit: int,
+        group: Selection | None = None,
+        *,
+        profiles: bool = False,
+    ) -> Awaitable[View]:
+        """At most `limit` members after the best `offset`; Malformed if that is too deep."""
+        skipped = offset
+        if len(self.sets.shards) > 1:
+            skipped = 0  # any shard may hold all rows up to the end of the page
+            if offset + limit > OFFSET_MAX:
+                raise Malformed(
+                    f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
+                    f" {OFFSET_MAX}",
+                    hint="to page further, pass `next` from the previous page as `cursor`",
+                )
+        step = Step("range", NO_SHARD, offset, skipped, offset + limit - skipped, group=group)
+        return self._run(placed, step, profiles)
 
-        Raises:
-            Malformed: the page is too deep for a sharded ring.
-        """
-        if len(self.sets.shards) == 1:
-            return offset
-        if offset + limit > OFFSET_MAX:
-            raise Malformed(
-                f"offset: offset + limit is {offset + limit}; the maximum on a sharded ring is"
-                f" {OFFSET_MAX}",
-                hint="to page further, pass `next` from the previous page as `cursor`",
-            )
-        return 0  # any shard may hold all rows up to the end of the page
-
-    async def page_from(self, placed: BoardWindow, cursor: Cursor, limit: int) -> View:
+    def page_from(
+        self,
+        placed: BoardWindow,
+        cursor: Cursor,
+        limit: int,
+        group: Selection | None = None,
+        *,
+        profiles: bool = False,
+    ) -> Awaitable[View]:
         """At most `limit` members after a row, or before it; best first in both cases."""
         above, below = (limit, 0) if cursor.backward else (0, limit)
-        step = Step("around", NO_SHARD, cursor.member, above, below)
-        return await self.run(placed, step.at(cursor.composite, placed.encoding))
+        step = Step("around", NO_SHARD, cursor.member, above, below, group=group)
+        return self._run(placed, step.at(cursor.composite, placed.encoding), profiles)
 
-    def member(
-        self, placed: BoardWindow, member: str, neighbors: int, *, details: bool = True
-    ) -> Awaitable[View]:
-        """A member, with up to `neighbors` others on each side. `member` is not empty."""
-        kind = "around" if neighbors else "rank"
-        return self.run(placed, self._member_step(kind, member, neighbors), details=details)
+    async def member(
+        self,
+        placed: BoardWindow,
+        member: str,
+        neighbors: int,
+        group: Selection | None = None,
+        *,
+        profiles: bool = False,
+    ) -> View:
+        """A member, with up to `neighbors` others on each side. `member` is not empty.
 
-    async def about(self, placed: BoardWindow, member: str, *, details: bool = True) -> View:
+        If `group` has a name, a member of another group is not ranked.
+        """
+        name, kind = member.encode(), "around" if neighbors else "rank"
+        home = shard_of(name, len(self.sets.shards))
+        step = Step(kind, home, name, neighbors, neighbors, None, None, group)
+        view = await self._run(placed, step, profiles)
+        if view.member_at is None and group is not None and group.name:
+            return await self.page(placed, 0, 0, group)
+        return view
+
+    async def about(self, placed: BoardWindow, member: str, *, profiles: bool = False) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
-        return await self.member(placed, member, 0, details=details)
+        return await self.member(placed, member, 0, profiles=profiles)
 
-    async def members(self, placed: BoardWindow, members: Sequence[str]) -> list[View]:
+    def members(
+        self, placed: BoardWindow, members: Sequence[str], *, profiles: bool = False
+    ) -> Awaitable[list[View]]:
         """Several members without neighbors."""
-        steps = [self._member_step("rank", each) for each in members]
-        return await self._views(placed, steps, _WHOLE)
+        names, count = map(str.encode, members), len(self.sets.shards)
+        steps = [Step("rank", shard_of(name, count), name) for name in names]
+        return self._views(self.sets.source(placed, profiles), steps)
 
-    async def among(self, placed: BoardWindow, members: Sequence[bytes]) -> View:
+    async def among(
+        self, placed: BoardWindow, members: Sequence[bytes], *, profiles: bool = False
+    ) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
         assert 0 < len(members) <= AMONG_MAX
-        by_shard: dict[int, list[bytes]] = {}
-        for member in members:
-            by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
-        steps = [Step("scores", shard, names) for shard, names in by_shard.items()]
-        reading = await self.sets.read(
-            placed, steps, sorted({self.sets.own, *by_shard} - {NO_SHARD})
-        )
+        steps, reading = await self._read_members(placed, "scores", members, profiles)
         rows = [
-            (reading.composite(shard, stored), member, shard)
-            for (shard, names), scores in zip(by_shard.items(), reading.results, strict=True)
-            for member, stored in zip(names, scores, strict=False)  # no scores without a set
+            (reading.composite(step.home, stored), member, step.home)
+            for step, scores in zip(steps, reading.results, strict=True)
+            for member, stored in zip(step.subject, scores, strict=False)  # no scores without a set
             if stored
         ]
         rows.sort(reverse=not placed.encoding.low)
-        merged = Merged([Slice(0, 0, rows)], low=placed.encoding.low)
-        return _page(reading, merged, 0, len(rows))._replace(total=len(rows))
+        is_shared = placed.encoding.ties == "shared"
+        ranks = shared_ranks(rows, 0, {}) if is_shared else range(1, len(rows) + 1)
+        return View(reading, len(rows), 0, rows, ranks)
 
     async def count_better(self, placed: BoardWindow, scores: Sequence[int]) -> list[View]:
-        """For each score, a view without entries whose `first` counts strictly better scores."""
+        """For each score, a view without rows whose `first` counts strictly better scores."""
         encoding = placed.encoding
         best_tie, bound = 0 if encoding.low else (1 << encoding.b) - 1, encoding.score_limit + 1
         steps = [
             Step("better", score=max(-bound, min(each, bound)), tie=best_tie) for each in scores
         ]
-        reading = await self.sets.read(placed, steps, self.sets.shards)
+        reading = await self.sets.read(self.sets.source(placed), steps)
         counts = (sum(part[1] for part in parts) for parts in reading.results)
-        return [View((), reading.total, reading.lsn, reading.as_of, count) for count in counts]
+        return [View(reading, reading.total, count) for count in counts]
 
-    async def local_size(self, placed: BoardWindow) -> View:
-        """A view without entries of this shard's set alone."""
-        reading = await self.sets.read(placed, (), [self.sets.own])
-        return View((), reading.total, reading.lsn, reading.as_of)
+    def local_size(self, placed: BoardWindow) -> Awaitable[Reading]:
+        """Read only the size of this shard's set, and what it includes."""
+        return self.sets.read(self.sets.source(placed, shards=(self.sets.own,)), ())
 
-    def require_newest(self) -> None:
-        """See `SortedSets.require_newest`."""
-        self.sets.require_newest()
+    def _run(self, placed: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
+        """Run a step together with the concurrent ones of its window."""
+        source = self.sets.source(placed, profiles, step.group is not None)
+        queue = source, _rows_of(step) > SMALL_ROWS_MAX
+        if step.group is None:
+            return self._coalescer.ask(queue, step)
+        return when_indexed(placed, partial(self._coalescer.ask, queue, step))
 
-    def _member_step(self, kind: str, member: str, neighbors: int = 0) -> Step:
-        name = member.encode()
-        return Step(kind, shard_of(name, len(self.sets.shards)), name, neighbors, neighbors)
-
-    def run(
-        self,
-        placed: BoardWindow,
-        step: Step,
-        decoder: Decoder | None = None,
-        *,
-        details: bool = True,
-    ) -> Awaitable[View]:
-        """Run a step together with the concurrent ones of its window and decoder.
-
-        Args:
-            details: whether the caller will look up the rows' `data` and exact times.
-        """
-        # The waiting requests keep the board alive, so its ID identifies the definition.
-        subject = id(placed.board), placed.window, decoder or _WHOLE
-        is_short = self._is_sharded and (
-            self._has_details or not (details and needs_details(placed))
-        )
-        limit = SHARDED_QUERIES_MAX if is_short else None
-        return self._coalescer.ask(subject, (placed, step), alone=self.batch_size == 1, limit=limit)
-
-    def _answer(
-        self, subject: _Subject, requests: Sequence[tuple[BoardWindow, Step]]
-    ) -> Awaitable[list[View]]:
-        self.batch_size = len(requests)
-        return self._views(requests[0][0], [step for _, step in requests], subject[2])
-
-    async def _views(
-        self, placed: BoardWindow, steps: Sequence[Step], decoder: Decoder
-    ) -> list[View]:
+    async def _views(self, source: Source, steps: Sequence[Step]) -> list[View]:
         """Run the distinct steps in batches that do not block Redis for long."""
         views: dict[Step, View] = {}
-        shards = self.sets.shards
-        for batch, rows in _batches(steps, len(shards)):
-            reading = await self.sets.read(placed, batch, shards, split=rows > ROWS_MAX)
+        for batch, rows in _batches(steps, len(source.shards)):
+            reading = await self.sets.read(source, batch, split=rows > ROWS_MAX)
             if reading.is_split:
-                reading = await self._read_other_shards(placed, batch, reading, decoder)
-            for step, parts in zip(batch, reading.results, strict=True):
-                views[step] = decoder.view(reading, step, parts)
-        return [views[step] for step in steps]
+                await self._read_other_shards(source, batch, reading)
+            for at, step in enumerate(batch):
+                views[step] = view_of(reading, step, reading.results[at])
+            if reading.is_split and (source.has_details or source.has_profiles):
+                sliced = (views[step] for step in batch if step.kind in ("range", "around"))
+                await self._look_up(source, reading, sliced)
+        return [*map(views.__getitem__, steps)]
 
     async def _read_other_shards(
-        self, placed: BoardWindow, steps: Sequence[Step], first: Reading, decoder: Decoder
-    ) -> Reading:
+        self, source: Source, steps: Sequence[Step], first: Reading
+    ) -> None:
         """Second round of a split read: locate in all shards the members found in their own."""
-        anchored = {
-            index: decoder.anchored(first, step, parts)
-            for index, (step, parts) in enumerate(zip(steps, first.results, strict=True))
-            if parts and step.home != NO_SHARD and step.kind != "local_rank"
-        }
+        anchored = {}
+        for index, (step, parts) in enumerate(zip(steps, first.results, strict=True)):
+            if parts and parts[0] and step.home != NO_SHARD and step.kind != "local_rank":
+                group = step.group and step.group._replace(name=parts[0][3])
+                composite = first.composite(step.home, parts[0][0])
+                anchored[index] = replace(step, group=group).at(composite, first.declared)
         if not anchored:
-            return first
-        second = await self.sets.read(placed, [*anchored.values()], self.sets.shards, split=True)
+            return
+        second = await self.sets.read(source, [*anchored.values()], split=True)
         if any(
             each.encoding.b != second.sets[shard].encoding.b for shard, each in first.sets.items()
         ):
-            raise Unavailable(
-                "rebuilding", f"window {placed.window.id!r} was rebuilt during the read"
-            )
+            window = source.placed.window.id
+            raise Unavailable("rebuilding", f"window {window!r} was rebuilt during the read")
         for index, parts in zip(anchored, second.results, strict=True):
             first.results[index] += parts
-        total = sum(max(each.size, second.sets[shard].size) for shard, each in first.sets.items())
-        return replace(first, total=total, as_of=least_as_of(first.as_of, second.as_of))
+        first.total = sum(max(each.size, second.sets[n].size) for n, each in first.sets.items())
+        first.as_of = least_as_of(first.as_of, second.as_of)
+
+    async def _look_up(self, source: Source, reading: Reading, views: Iterable[View]) -> None:
+        """Last round of a split read: add the details and profiles of the rows that it shows."""
+        if members := {row[1] for view in views for row in view.rows}:
+            _, other = await self._read_members(
+                source.placed, "lookup", members, source.has_profiles
+            )
+            reading.details |= other.details
+            reading.profiles |= other.profiles
+
+    async def _read_members(
+        self, placed: BoardWindow, kind: str, members: Iterable[bytes], profiles: bool
+    ) -> tuple[list[Step], Reading]:
+        """Run one step in each shard that has some of the members."""
+        by_shard: dict[int, list[bytes]] = {}
+        for member in members:
+            by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
+        steps = [Step(kind, shard, names) for shard, names in by_shard.items()]
+        shards = tuple(sorted({self.sets.own, *by_shard} - {NO_SHARD}))
+        return steps, await self.sets.read(self.sets.source(placed, profiles, shards=shards), steps)
+
+
+async def when_indexed(placed: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
+    """Repeat a read of groups while it raises NoIndex, and finally fail with `rebuilding`."""
+    for _ in range(INDEX_TRIES):
+        try:
+            return await read()
+        except NoIndex:
+            await asyncio.sleep(INDEX_RETRY_S)
+    raise rebuilding(
+        f"the groups of window {placed.window.id!r} of board {placed.board.name!r} are being"
+        " rebuilt"
+    )
+
+
+def _rows_of(step: Step) -> int:
+    """The cost of a step in each shard, in rows."""
+    return SEARCH_ROWS + step.below + (step.above if step.kind == "around" else 0)
 
 
 def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], int]]:
@@ -283,68 +257,10 @@ def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], i
     batch: list[Step] = []
     batch_rows = 0
     for step in dict.fromkeys(steps):
-        rows = shards * (SEARCH_ROWS + step.below + (step.above if step.kind in _AROUND else 0))
+        rows = shards * _rows_of(step)
         if batch and batch_rows + rows > ROWS_MAX:
             yield batch, batch_rows
             batch, batch_rows = [], 0
         batch.append(step)
         batch_rows += rows
     yield batch, batch_rows
-
-
-def _view(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
-    if not parts:
-        return View((), reading.total, reading.lsn, reading.as_of)
-    if step.kind == "range":
-        return _page(reading, _merge(reading, parts), step.subject, step.below)
-    if step.score is not None and step.tie is not None:  # a cursor, whose row is not shown
-        merged = _merge(reading, [each for part in parts for each in part[2]])
-        anchor, following = merged.locate(
-            (step.score << reading.declared.b) + step.tie, step.subject
-        )
-        if step.above:
-            return _page(reading, merged, max(0, anchor - step.above), anchor)
-        return _page(reading, merged, following, following + step.below)
-    composite = reading.composite(step.home, parts[0][0])
-    if step.kind != "around":
-        ahead = parts[0][1] if len(parts) == 1 else sum(part[1] for part in parts)
-        (row,) = _ranked(reading, [ahead + 1], [(composite, step.subject, step.home)])
-        return View((row,), reading.total, reading.lsn, reading.as_of, ahead, row)
-    merged = _merge(reading, [each for part in parts for each in part[2]])
-    anchor, following = merged.locate(composite, step.subject)
-    return _page(reading, merged, max(0, anchor - step.above), following + step.below, anchor)
-
-
-def _anchored(reading: Reading, step: Step, parts: Sequence[Any]) -> Step:
-    return step.at(reading.composite(step.home, parts[0][0]), reading.declared)
-
-
-_WHOLE = Decoder(_view, _anchored)
-
-
-def _merge(reading: Reading, parts: Sequence[Any]) -> Merged:
-    slices = []
-    for shard, first, better, flat in parts:
-        rows = zip(reading.composites(shard, flat[1::2]), flat[::2], repeat(shard))
-        slices.append(Slice(first, better, [*rows]))
-    return Merged(slices, low=reading.declared.low)
-
-
-def _page(
-    reading: Reading, merged: Merged, start: int, end: int, member_at: int | None = None
-) -> View:
-    ranks = merged.ranks(start, end, shared=reading.declared.ties == "shared")
-    entries = _ranked(reading, ranks, merged.rows[start:end])
-    member = None if member_at is None else entries[member_at - start]
-    return View(entries, reading.total, reading.lsn, reading.as_of, merged.first + start, member)
-
-
-def _ranked(reading: Reading, ranks: Sequence[int], rows: Sequence[Row]) -> tuple[Ranked, ...]:
-    declared, entries = reading.declared, []
-    for rank, (composite, member, shard) in zip(ranks, rows, strict=True):
-        stored, score = reading.sets[shard].encoding, composite >> declared.b
-        in_set = composite if stored.b == declared.b else stored.recode(composite, declared)
-        name, clamped = member.decode(errors="replace"), abs(score) >= stored.score_limit
-        reached_ms = stored.reached_ms_of(in_set)
-        entries.append(_ranked_of((rank, name, score, reached_ms, clamped, composite)))
-    return tuple(entries)

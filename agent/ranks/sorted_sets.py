@@ -7,84 +7,73 @@ pipeline per node. So does a cluster node behind a plain URL, which a CROSSSLOT 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
-from itertools import repeat
+from functools import partial
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 import msgpack
-import msgspec
+from msgspec.structs import astuple
 from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.score_encoding import ScoreEncoding
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient, is_cross_slot
+from agent.ranks.details import needs_details
 from agent.ranks.group_index import index_keys
-from agent.ranks.keys import Keys, Watermark, least_as_of, watermark_in
+from agent.ranks.keys import DETAILS_SUFFIX, Keys, Watermark, least_as_of, watermark_in
+from agent.ranks.profiles import profile_keys
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
 from agent.ranks.shard_set import Progress, ShardSet, rebuilding, shard_set_in
+from agent.ranks.steps import Reading, Step
 from agent.shards import NO_SHARD, name_of_shard
 from agent.store.readers import Readers
 
 TRIES_MAX = 2  # per read; the second uses a new connection
 REPLICA_LAG_MS = 5_000  # beyond this, the primary is read instead
+SOURCES_MAX = 1_024
 
 
-class Step(NamedTuple):
-    """One instruction for ranks.lua. By `kind`, it returns:
+class Source:
+    """What the reads of a window in some shards have in common. `SortedSets.source` caches it.
 
-    range: a slice of each set, which skips `above` rows and has up to `below`. The page starts at
-        the index `subject` of the merged slices.
-    scores: the composites of the members `subject` in shard `home`.
-    sample: the composites at the positions `subject` in shard `home`.
-    rank, local_rank: how many rows outrank the anchor, in all shards or only in `home`.
-    better: how many rows have a better composite than the anchor.
-    around: a slice of each set, with `above` rows before the anchor and `below` after it.
-
-    The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
+    heads, decoded: the watermarks, metas and sizes of the last reply, which seldom differ from the
+        next, and the last four fields of its `Reading`.
     """
 
-    kind: str
-    home: int = NO_SHARD
-    subject: Any = b""
-    above: int = 0
-    below: int = 0
-    score: int | None = None
-    tie: int | None = None
+    def __init__(
+        self,
+        placed: BoardWindow,
+        shards: tuple[int, ...],
+        has_details: bool,
+        has_profiles: bool,
+        is_grouped: bool,
+    ) -> None:
+        self.placed, self.shards = placed, shards
+        self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
+        self.heads: list[Any] = []
+        self.decoded: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
+        self._keys: list[bytes] = []
+        for keys in map(Keys, shards):
+            set_key = keys.board(placed.board.name, placed.window.id)
+            names = [keys.watermark, set_key, keys.meta(placed.board.name, placed.window.id)]
+            names += [set_key + DETAILS_SUFFIX] if has_details else []
+            names += [profile_keys(keys.shard).served] if has_profiles else []
+            self._keys += map(str.encode, [*names, *(index_keys(set_key) if is_grouped else ())])
+        self._options = placed.encoding.b, has_details, has_profiles, is_grouped
+        self._packed = pack((shards, *self._options))
 
-    def at(self, composite: int, encoding: ScoreEncoding) -> Step:
-        """Anchor the step at a composite, which is split because Lua has only 53 bits."""
-        return Step(*self[:5], *divmod(composite, 1 << encoding.b))
+    def call(self, steps: Iterable[Step]) -> ScriptCall:
+        """The keys and arguments of ranks.lua."""
+        return self._keys, (self._packed + pack([*map(astuple, steps)]),)
 
-
-class Reading(msgspec.Struct):
-    """The parts that each step returned, and the sets they came from. `lsn` is this shard's.
-
-    is_split: each shard was read separately, so a member was located only in its own shard.
-    """
-
-    results: list[list[Any]]
-    sets: Mapping[int, ShardSet]
-    declared: ScoreEncoding
-    total: int
-    lsn: int
-    as_of: Mapping[str, int | None]
-    is_split: bool
-
-    def composites(self, shard: int, scores: Iterable[bytes]) -> Iterator[int]:
-        """Convert Redis scores, which may have exponents, to the window's declared encoding."""
-        composites, stored = map(int, map(float, scores)), self.sets[shard].encoding
-        if stored.b == self.declared.b:
-            return composites
-        return map(self.declared.recode, composites, repeat(stored))
-
-    def composite(self, shard: int, score: bytes) -> int:
-        """As `composites`, for one score."""
-        return next(self.composites(shard, (score,)))
+    def split_call(self, shard: int, steps: Iterable[Step]) -> ScriptCall:
+        """The same for one shard's part of a split read."""
+        count, at = len(self._keys) // len(self.shards), self.shards.index(shard)
+        packed = pack(((shard,), *self._options)) + pack([*map(astuple, steps)])
+        return self._keys[at * count : (at + 1) * count], (packed, "split")
 
 
 class Watermarks(Protocol):
@@ -146,9 +135,10 @@ class SortedSets:
         replica: RankClient | None,
     ) -> None:
         ring, count = config.ring.name, config.ring.shards
-        self.own, self.shards = NO_SHARD if own is None else config.served[0], range(count)
+        self.own, self.shards = NO_SHARD if own is None else config.served[0], (*range(count),)
         self.health = ReadHealth(lambda: watermarks.watermark is not None)
-        self._must_split = client.is_cluster
+        self._must_split, self._has_details = client.is_cluster, config.redis.details
+        self._sources: dict[object, Source] = {}  # the oldest first
         region = config.agent.region
         self.owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
         self._client, self._replica = client, replica
@@ -157,15 +147,27 @@ class SortedSets:
         self._floors: dict[int, Progress] = {}  # older data of a shard is not served
         self._known: Watermark | None = None  # kept while the primary is down
 
-    async def read(
+    def source(
         self,
         placed: BoardWindow,
-        steps: Sequence[Step],
-        shards: Sequence[int],
-        *,
-        split: bool = False,
-    ) -> Reading:
-        """Run steps on some shards, including this one; with `split`, in one call per shard.
+        has_profiles: bool = False,
+        is_grouped: bool = False,
+        shards: tuple[int, ...] = (),
+    ) -> Source:
+        """A window in all shards, or in some that include this one."""
+        # The source keeps the board alive, so its ID identifies the definition.
+        key = id(placed.board), placed.window, has_profiles, is_grouped, shards
+        source = self._sources.get(key)
+        if source is None:
+            if len(self._sources) >= SOURCES_MAX:
+                del self._sources[next(iter(self._sources))]
+            has_details = self._has_details and needs_details(placed)
+            source = Source(placed, shards or self.shards, has_details, has_profiles, is_grouped)
+            self._sources[key] = source
+        return source
+
+    async def read(self, source: Source, steps: Sequence[Step], *, split: bool = False) -> Reading:
+        """Run steps; with `split`, in one call per shard.
 
         The read is also split if the server requires it; see `Reading.is_split`.
 
@@ -175,13 +177,17 @@ class SortedSets:
         """
         for _ in range(TRIES_MAX):
             try:
-                reading = await self._fetch_current(placed, steps, shards, split)
+                reading = await self._fetch_current(source, steps, split)
             except (RedisError, OSError, Unavailable) as error:
-                self._fail(error, partial(self._fetch_current, placed, steps, shards, split))
-            sets = reading.sets
-            if all(map(_is_filled, sets.values())) or await self._is_complete(placed, sets):
+                self._fail(error, partial(self._fetch_current, source, steps, split))
+            for each in reading.sets.values():
+                if each.is_outdated or not each.size:
+                    break
+            else:
                 return reading
-        raise rebuilding(f"{_name(placed)} is being rebuilt")
+            if await self._is_complete(source.placed, reading.sets):
+                return reading
+        raise rebuilding(f"{_name(source.placed)} is being rebuilt")
 
     def require_newest(self) -> None:
         """From now on, serve nothing older than what this shard has projected so far."""
@@ -246,22 +252,22 @@ class SortedSets:
         if not progress.is_behind(self._floors.get(shard)):
             self._floors[shard] = progress
 
-    async def _fetch_current(
-        self, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int], split: bool
-    ) -> Reading:
+    async def _fetch_current(self, source: Source, steps: Sequence[Step], split: bool) -> Reading:
         """Fetch from a recent replica or the primary, reconnecting if the primary is stale."""
         if self._replica is not None:
             with suppress(RedisError, OSError, Unavailable):
-                reading = await self._fetch(self._replica, placed, steps, shards, split)
+                reading = await self._fetch(self._replica, source, steps, split)
                 if self._is_recent(reading.sets):
                     return reading
         for _ in range(TRIES_MAX):
-            known = self.watermarks.watermark
-            floors = {**self._floors, self.own: Progress.of(known) if known else None}
-            reading = await self._fetch(self._client, placed, steps, shards, split)
+            floors: dict[int, Progress | None] = {**self._floors}
+            if self._own is not None:
+                known = self.watermarks.watermark
+                floors[self.own] = Progress.of(known) if known else None
+            reading = await self._fetch(self._client, source, steps, split)
             sets = reading.sets
-            moved = [each for each in shards if sets[each].progress is not floors.get(each)]
-            stale = [each for each in moved if sets[each].progress.is_behind(floors.get(each))]
+            moved = [each for each in sets if sets[each].progress is not floors.get(each)]
+            stale = moved and [n for n in moved if sets[n].progress.is_behind(floors.get(n))]
             if not stale:
                 for shard in moved:
                     if shard != self.own:
@@ -271,7 +277,7 @@ class SortedSets:
             for shard in stale:
                 if shard != self.own:
                     with suppress(Unavailable):
-                        await self.require_newest_of(placed, shard)
+                        await self.require_newest_of(source.placed, shard)
         self.watermarks.look()
         raise rebuilding("Redis has lost recent updates")
 
@@ -287,66 +293,70 @@ class SortedSets:
         return is_same_log and lag_ms <= REPLICA_LAG_MS
 
     async def _fetch(
-        self,
-        client: RankClient,
-        placed: BoardWindow,
-        steps: Sequence[Step],
-        shards: Sequence[int],
-        split: bool,
+        self, client: RankClient, source: Source, steps: Sequence[Step], split: bool
     ) -> Reading:
         """Fetch in one call where possible, and otherwise in one call per shard."""
-        if len(shards) == 1 or not (split or self._must_split):
+        if len(source.shards) == 1 or not (split or self._must_split):
             try:
-                reply = await RANKS.call(client, *_call(placed, steps, shards))
-                heads, results = msgpack.unpackb(reply, raw=True)
-                return self._reading(placed, zip(shards, heads, strict=True), results, False)
+                reply = await RANKS.call(client, *source.call(steps))
+                return self._reading(source, msgpack.unpackb(reply, raw=True), False)
             except ResponseError as error:
                 if not is_cross_slot(error):
                     raise
                 self._must_split = True
-        return await self._fetch_split(client, placed, steps, shards)
+        return await self._fetch_split(client, source, steps)
 
     async def _fetch_split(
-        self, client: RankClient, placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]
+        self, client: RankClient, source: Source, steps: Sequence[Step]
     ) -> Reading:
         """Make one call per shard. A step that looks up a member is sent only to its shard."""
-        heads: list[tuple[int, Any]] = []
-        indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
+        indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *source.shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
+        heads: dict[int, list[Any]] = {}
         results: list[list[Any]] = [[] for _ in steps]
+        details: dict[bytes, bytes] = {}
+        profiles: dict[bytes, bytes] = {}
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
-            calls = [_call(placed, [steps[i] for i in chosen[each]], [each]) for each in local]
-            for shard, reply in zip(local, await RANKS.call_many(node, calls), strict=True):
-                (head,), parts = msgpack.unpackb(reply, raw=True)
-                heads.append((shard, head))
+            calls = [source.split_call(n, map(steps.__getitem__, chosen[n])) for n in local]
+            replies = await RANKS.call_many(node, calls)
+            for shard, reply in zip(local, replies, strict=True):
+                heads[shard], parts, its_details, its_profiles = msgpack.unpackb(reply, raw=True)
+                details.update(its_details)
+                profiles.update(its_profiles)
                 for index, part in zip(chosen[shard], parts, strict=True):
                     results[index] += part
 
         if self._must_split:
-            await asyncio.gather(*(fetch(*each) for each in await client.by_node(shards)))
+            await client.fan_out(source.shards, fetch)
         else:
-            for shard in shards:  # not pipelined, so that Redis serves other clients in between
+            for shard in source.shards:  # not pipelined, so that Redis serves others in between
                 await fetch(client, [shard])
-        return self._reading(placed, heads, results, True)
+        in_order = [field for shard in source.shards for field in heads[shard]]
+        return self._reading(source, (in_order, results, details, profiles), True)
 
-    def _reading(
-        self,
-        placed: BoardWindow,
-        heads: Iterable[tuple[int, Any]],
-        results: list[list[Any]],
-        is_split: bool,
-    ) -> Reading:
-        sets, total, times = {}, 0, []
-        for shard, head in heads:
-            each = sets[shard] = shard_set_in(placed, self.owners[shard], *head)
-            total += each.size
-            times.append(each.as_of)
-        as_of = times[0] if len(times) == 1 else least_as_of(*times)
-        lsn = 0 if self._own is None else sets[self.own].progress.lsn
-        return Reading(results, sets, placed.encoding, total, lsn, as_of, is_split)
+    def _reading(self, source: Source, reply: Sequence[Any], is_split: bool) -> Reading:
+        heads, results, details, profiles = reply
+        if heads != source.heads:
+            sets = {
+                shard: shard_set_in(source.placed, self.owners[shard], *heads[3 * at : 3 * at + 3])
+                for at, shard in enumerate(source.shards)
+            }
+            times = [each.as_of for each in sets.values()]
+            as_of = times[0] if len(times) == 1 else least_as_of(*times)
+            lsn = 0 if self._own is None else sets[self.own].progress.lsn
+            source.heads, source.decoded = heads, (sets, sum(heads[2::3]), lsn, as_of)
+        return Reading(
+            results,
+            details or {},  # Lua packs an empty table as a list
+            profiles or {},
+            is_split,
+            source.is_grouped,
+            source.placed.encoding,
+            *source.decoded,
+        )
 
     async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
@@ -385,26 +395,5 @@ async def _check_empty(own: OwnShard, placed: BoardWindow, lsn: int, *, has_meta
         raise rebuilding(f"{_name(placed)} is being rebuilt")
 
 
-def _call(placed: BoardWindow, steps: Sequence[Step], shards: Sequence[int]) -> ScriptCall:
-    numbers = tuple(shards)
-    keys = _keys_of(placed.board.name, placed.window.id, numbers)
-    if steps and steps[0].kind.startswith("group_"):  # see group_ranks.py
-        keys = [*keys, *(key for name in keys[1::3] for key in index_keys(name))]
-    return keys, [pack((numbers, placed.encoding.b, steps))]
-
-
-@lru_cache(1_024)
-def _keys_of(board: str, window: str, shards: tuple[int, ...]) -> Sequence[str]:
-    return [
-        key
-        for keys in map(Keys, shards)
-        for key in (keys.watermark, keys.board(board, window), keys.meta(board, window))
-    ]
-
-
 def _name(placed: BoardWindow) -> str:
     return f"window {placed.window.id!r} of board {placed.board.name!r}"
-
-
-def _is_filled(each: ShardSet) -> bool:
-    return each.size > 0 and not each.is_outdated

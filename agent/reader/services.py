@@ -89,7 +89,7 @@ def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:
         secrets=secrets,
         shards=shards,
         ranks=ranks,
-        standings=Standings(None, shards, ranks, store.reads if redis.details else None),
+        standings=Standings(None, shards),
         profiles=ProfileLookup(store.reads, None, shards, ranks.sets.owners),
         now_ms=follower.now_ms,
         follower=follower,

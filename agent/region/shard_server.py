@@ -11,8 +11,7 @@ from agent.backups.schedule import wait_for_regions
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import NotFound, Unavailable
-from agent.ranks.reads import View
-from agent.region.merged_ranks import SHARD_SIZE, ShardMembers
+from agent.region.merged_ranks import SHARD_SIZE, ShardMembers, ShardSize
 from agent.region.policy_copies import SHARD_POLICY, PolicyAsked, PolicyRows
 from agent.region.reader_policy import READER_POLICY, PolicyRequest, PolicyUpdate
 from agent.region.region import Region
@@ -59,9 +58,10 @@ async def _lag(region: Region, _request: None) -> dict[str, int | None]:
 
 
 @SHARD_SIZE
-async def _size(region: Region, request: ShardMembers) -> View:
+async def _size(region: Region, request: ShardMembers) -> ShardSize:
     """The size of this shard's sorted set, and what it includes."""
-    return await region.ranks.local_size(_placed(region, request))
+    reading = await region.ranks.local_size(_placed(region, request))
+    return ShardSize((), reading.total, reading.lsn, reading.as_of)
 
 
 @SHARD_STANDINGS

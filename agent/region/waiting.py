@@ -104,7 +104,7 @@ async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
             placed.board.name, placed.window.id, left_s, lsn=lsn, stamp=stamp
         ):
             raise _too_stale(region, position)
-        region.ranks.require_newest()
+        region.ranks.sets.require_newest()
         try:
             await region.ranks.local_size(placed)
         except Unavailable as error:

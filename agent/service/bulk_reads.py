@@ -23,7 +23,8 @@ from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show
 from agent.service.groups import page_group
 from agent.service.profile_rows import add_profiles
 from agent.service.rank_change import compare_ranks
-from agent.service.ranks import completed, member_answer, member_answers, page_answer
+from agent.service.rank_rows import entries_of
+from agent.service.ranks import member_answer, member_answers, page_answer
 from agent.service.services import RankServices
 
 READS_MAX = 100
@@ -107,11 +108,13 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
     Each read succeeds or fails independently.
     """
     reads = request.batch.reads
+    if request.profiles:
+        reads = [msgspec.structs.replace(read, profiles=True) for read in reads]
     if (friends := sum(len(read.members or ()) for read in reads)) > AMONG_MAX:
         raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
-        subject = read.board, read.window, read.compare
+        subject = read.board, read.window, read.compare, read.profiles
         groups.setdefault(subject if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.rows for read in reads)
@@ -156,7 +159,8 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             raise Malformed("must not be empty", field="members", hint=hint)
         members = _distinct(read.members)
         services.overload.check(Reads.FRIENDS)
-        return await _among(services, await _window(context, read, after), members, read.compare)
+        placed = await _window(context, read, after)
+        return await _among(services, placed, members, read.compare, profiles=read.profiles)
     if read.member is not None:
         name_bytes(read.member)
         placed = await _window(context, read, after)
@@ -168,10 +172,13 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             previous=read.previous,
             group=read.group,
             compare=read.compare,
+            profiles=read.profiles,
         )
     placed = await _window(context, read, after)
     group = await page_group(services, placed, read.group, read.group_of)
-    return await page_answer(services, placed, read.limit, group, read.compare)
+    return await page_answer(
+        services, placed, read.limit, group, read.compare, profiles=read.profiles
+    )
 
 
 async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:
@@ -202,7 +209,11 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
     try:
         placed = await _window(context, reads[0], after)
         results = await member_answers(
-            context.services, placed, list(names.values()), reads[0].compare
+            context.services,
+            placed,
+            [*names.values()],
+            reads[0].compare,
+            profiles=reads[0].profiles,
         )
     except Refused as error:
         results = [error] * len(names)
@@ -242,7 +253,14 @@ async def show_among(context: RankContext, request: ShowAmong) -> AmongAnswer:
     services, members = context.services, _distinct(request.among.members)
     placed = services.window(request.board, request.window)
     async with services.room_for(len(members)):
-        return await _among(services, placed, members, request.compare, request.max_lag_ms)
+        return await _among(
+            services,
+            placed,
+            members,
+            request.compare,
+            request.max_lag_ms,
+            profiles=request.profiles,
+        )
 
 
 def _distinct(names: Sequence[str]) -> dict[str, bytes]:
@@ -256,11 +274,13 @@ async def _among(
     members: Mapping[str, bytes],
     compare: str | None,
     max_lag_ms: int | None = None,
+    *,
+    profiles: bool,
 ) -> AmongAnswer:
-    view = await services.ranks.among(placed, [*members.values()])
+    view = await services.ranks.among(placed, [*members.values()], profiles=profiles)
     fresh = freshness_of(view.as_of, services.now_ms())
     fresh.require(max_lag_ms)  # before the details of thousands are read
-    entries = await completed(services, placed, view.entries)
+    entries = await entries_of(services, placed, view)
     ranked = {entry.member for entry in entries}
     return AmongAnswer(
         **about(placed, fresh),

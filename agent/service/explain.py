@@ -27,7 +27,7 @@ from agent.crdt.space import decode_space
 from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
-from agent.ranks.reads import View
+from agent.ranks.views import View
 from agent.replica.state import State
 from agent.service.answers import WindowAnswer, about, answer_from, time_text
 from agent.service.dispatch import Context, action

@@ -21,8 +21,9 @@ from agent.crdt.group import tier_of_division
 from agent.entry import name_bytes
 from agent.errors import Malformed, NotRanked
 from agent.limits import PAGE_DEFAULT
-from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
-from agent.ranks.reads import Ranks, View
+from agent.ranks.group_ranks import group_sizes, selection_of
+from agent.ranks.steps import Selection
+from agent.ranks.views import View
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.service.answers import RankedEntry, WindowAnswer, about
@@ -30,18 +31,16 @@ from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.services import RankServices, Services
 
 
-def ranks_within(
-    services: RankServices, placed: BoardWindow, group: str | None, *, is_page: bool = False
-) -> Ranks | WithinGroup:
-    """The ranks that a request's `group` selects; without one, those of the whole window."""
+def selected(placed: BoardWindow, group: str | None, *, is_page: bool = False) -> Selection | None:
+    """The group that a request's `group` selects; None for the whole window."""
     if group is None:
-        return services.ranks
+        return None
     selection = selection_of(placed.definition.groups, group, is_page)
     grouping = (placed.definition.groups or ())[selection.position - 1]
     if grouping.tiers and (name := placed.definition.league_window(grouping)) != placed.window.name:
         detail = f"{grouping.name!r} is played in the window {name!r}, not {placed.window.name!r}"
         raise Malformed(detail, field="window", hint=f"add window={name}")
-    return WithinGroup(services.ranks, selection)
+    return selection
 
 
 async def note_waiting(
@@ -49,7 +48,7 @@ async def note_waiting(
 ) -> None:
     """If `group` is a league, say whether a member without a rank in it is waiting for a seat."""
     if any(each.name == group and each.tiers for each in placed.definition.groups or ()):
-        error.waiting = (await services.ranks.about(placed, member)).member is not None
+        error.waiting = (await services.ranks.about(placed, member)).member_at is not None
         if error.waiting:
             error.hint = "the member has a score, and is seated once earlier windows are certified"
 
@@ -72,8 +71,8 @@ async def page_group(
     name = name_bytes(member, "group_of")
     if group is None or ":" in group:
         raise Malformed("requires `group` with the name of a grouping", field="group_of")
-    view = await ranks_within(services, placed, group).member(placed, member, 0)
-    if view.member is not None:
+    view = await services.ranks.member(placed, member, 0, selected(placed, group))
+    if view.member_at is not None:
         return view.group
     # Without a score, a member has a group but no row.
     key = placed.space, name, find_grouping(placed.definition.groups, group, "group").slot
@@ -150,7 +149,7 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
     grouping = find_grouping(placed.definition.groups, request.grouping, "grouping")
     after = value_bytes(request.cursor, "cursor", DIVISION_BYTES_MAX) if request.cursor else b""
     async with services.room_for(request.limit):
-        sizes, last, view = await group_sizes(
+        sizes, last, as_of = await group_sizes(
             services.ranks, placed, grouping, after, request.limit
         )
     groups, league = [], placed.definition.league(grouping)
@@ -162,7 +161,7 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
             up, safe = league.lines(text, size + vacant_seats)
             groups[-1].up, groups[-1].down = min(size, up), max(0, size - safe)
     return GroupsAnswer(
-        **about(placed, services.freshness.shown(view.as_of)),
+        **about(placed, services.freshness.shown(as_of)),
         grouping=grouping.name,
         groups=groups,
         next=None if last is None else last.decode(errors="replace"),

@@ -19,7 +19,7 @@ from agent.service.dispatch import Context, RankRead, action
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import FinalRequest, find_final
 from agent.service.finals.past_results import earlier_windows, past_results
-from agent.service.ranks import completed
+from agent.service.rank_rows import entries_of
 from agent.service.services import Services
 
 REVIEWED_MAX = 1_000
@@ -129,7 +129,7 @@ async def _top(services: Services, placed: BoardWindow) -> _Top:
     requested = await find_final(services, FinalRequest(board=board, window=window))
     if (certificate := requested.final.in_force) is None:
         view = await services.ranks.page(services.window(board, window), 0, REVIEWED_MAX)
-        entries = await completed(services, placed, view.entries, details=False)
+        entries = await entries_of(services, placed, view, details=False)
         stored = placed.definition.score_format.stored
         rows = [(entry.rank, entry.member, stored(entry.score)) for entry in entries]
         return _Top(rows, view.total, None, services.freshness.shown(view.as_of))

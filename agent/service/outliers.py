@@ -9,7 +9,7 @@ from agent.boards.score_format import ScoreFormat, from_units
 from agent.entry import Number, Score
 from agent.limits import PAGE_DEFAULT
 from agent.ranks.outliers import MEMBERS_MIN, Fence, Outliers, read_outliers
-from agent.ranks.reads import Ranked
+from agent.ranks.views import Ranked
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.service.answers import WindowAnswer, about, time_text

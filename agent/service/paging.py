@@ -21,7 +21,8 @@ from agent.crdt.slot import Kind
 from agent.entry import name_bytes
 from agent.errors import Malformed, MemberErased
 from agent.limits import MEMBER_BYTES_MAX
-from agent.ranks.reads import Cursor, Ranked
+from agent.ranks.reads import Cursor
+from agent.ranks.steps import Row
 from agent.region.consistency import Freshness
 from agent.replica.state import State
 from agent.service.dispatch import FreshRead
@@ -161,10 +162,9 @@ _Fields: TypeAlias = tuple[
 _fields = msgspec.msgpack.Decoder(_Fields)
 
 
-def cursor_text(placed: BoardWindow, ranked: Ranked, *, backward: bool) -> str:
+def cursor_text(placed: BoardWindow, row: Row, *, backward: bool) -> str:
     """The cursor that continues after a row, or before it."""
-    member = ranked.member.encode(errors="replace")
-    fields = [placed.board.generation, placed.window.id, backward, ranked.composite, member]
+    fields = [placed.board.generation, placed.window.id, backward, row[0], row[1]]
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
 
 

@@ -4,26 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import UNSET
+
 from agent.service.services import RankServices
 
 
 async def add_profiles(services: RankServices, *results: object) -> None:
-    """Set `profile` on every row of the results. An erased member's row gets null."""
+    """Set `profile` on the rows that their rank read left without. An erased member's is null."""
     rows: list[Any] = []
     for result in results:
         _collect(result, rows)
-    for row in rows:
-        row.profile = None
-    is_erased = services.state.erased.closed
-    named = [row for row in rows if row.member is not None]
-    profiles = await services.profiles.of([row.member for row in named])
-    if services.state.erased:  # Redis may not have seen an erasure yet
-        profiles = [
-            None if profile is None or is_erased(row.member.encode()) else profile
-            for row, profile in zip(named, profiles, strict=True)
-        ]
-    for row, profile in zip(named, profiles, strict=True):
+    missing = [row for row in rows if row.member is not None and row.profile is UNSET]
+    profiles = await services.profiles.of([row.member for row in missing]) if missing else ()
+    for row, profile in zip(missing, profiles, strict=True):
         row.profile = profile
+    erased = services.state.erased  # Redis may not have seen an erasure yet
+    for row in rows:
+        if row.member is None or (row.profile and erased and erased.closed(row.member.encode())):
+            row.profile = None
 
 
 def _collect(result: object, rows: list[Any]) -> None:

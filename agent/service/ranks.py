@@ -1,8 +1,4 @@
-"""Actions that read pages and members with their neighbors, and new ranks for writes.
-
-Order and scores come from Redis in one script call, so a page never contradicts itself. The exact
-time and the entry's data come from SQLite, and are shown only if the score is the same there.
-"""
+"""Actions that read pages and members with their neighbors, and new ranks for writes."""
 
 from __future__ import annotations
 
@@ -13,15 +9,12 @@ from typing import Any, NamedTuple
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.rules.base import Standing
 from agent.boards.tiers import Move
-from agent.crdt import body
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
 from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import PAGE_DEFAULT
-from agent.ranks.reads import Ranked, View
-from agent.region.abbreviation import rounded
+from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.rank_region import is_gone
@@ -33,12 +26,12 @@ from agent.service.answers import (
     RankedEntry,
     WindowAnswer,
     about,
-    time_text,
 )
 from agent.service.dispatch import RankContext, RankRead, action
-from agent.service.groups import add_bands, note_waiting, page_group, ranks_within
+from agent.service.groups import add_bands, note_waiting, page_group, selected
 from agent.service.paging import cursor_text, parse_cursor
 from agent.service.rank_change import compare_ranks
+from agent.service.rank_rows import entries_of
 from agent.service.services import RankServices
 
 RANK_ENTRIES_MAX = 100  # of one write: one call reads all
@@ -98,16 +91,17 @@ async def show_page(context: RankContext, request: ShowPage) -> PageAnswer:
     services = context.services
     placed = services.window(request.board, request.window)
     group = await page_group(services, placed, request.group, request.group_of)
-    ranks = ranks_within(services, placed, group, is_page=True)
-    async with services.room_for(request.limit):
+    selection, ranks = selected(placed, group, is_page=True), services.ranks
+    limit, profiles = request.limit, request.profiles
+    async with services.room_for(limit):
         services.overload.check(Reads.RANKS)  # again, because a large page may have waited
         if request.cursor is None:
-            view = await ranks.page(placed, request.offset, request.limit)
+            view = await ranks.page(placed, request.offset, limit, selection, profiles=profiles)
         elif request.offset:
             raise Malformed("offset: cannot be combined with `cursor`")
         else:
             cursor = parse_cursor(request.cursor, placed)
-            view = await ranks.page_from(placed, cursor, request.limit)
+            view = await ranks.page_from(placed, cursor, limit, selection, profiles=profiles)
         return await _page(services, placed, view, request.compare)
 
 
@@ -131,7 +125,7 @@ async def show_top(context: RankContext, request: ShowTop) -> TopPage:
     """Read a top-N page to fill a cache. It is never shed, because the cache limits its rate."""
     services = context.services
     placed = services.window(request.board, request.window)
-    view = await services.ranks.page(placed, 0, request.limit)
+    view = await services.ranks.page(placed, 0, request.limit, profiles=request.profiles)
     page = await _page(services, placed, view, request.compare)
     fresh = Freshness(page.as_of, page.max_lag_ms)
     return TopPage(page=page, lsn=view.lsn, as_of_ms=view.as_of, **about(placed, fresh))
@@ -157,24 +151,27 @@ async def page_answer(
     limit: int,
     group: str | None = None,
     compare: str | None = None,
+    *,
+    profiles: bool = False,
 ) -> PageAnswer:
     """Read the top of a window, or of one of its groups."""
-    ranks = ranks_within(services, placed, group, is_page=True)
-    return await _page(services, placed, await ranks.page(placed, 0, limit), compare)
+    selection = selected(placed, group, is_page=True)
+    view = await services.ranks.page(placed, 0, limit, selection, profiles=profiles)
+    return await _page(services, placed, view, compare)
 
 
 async def _page(
     services: RankServices, placed: BoardWindow, view: View, compare: str | None
 ) -> PageAnswer:
-    entries = await completed(services, placed, view.entries)
+    entries = await entries_of(services, placed, view)
     add_bands(placed, view, entries)
     compared = await compare_ranks(services, placed, compare, entries, group=view.group)
     fresh = services.freshness.shown(view.as_of)
     following = preceding = None
-    if view.entries and view.first + len(view.entries) < view.total:
-        following = cursor_text(placed, view.entries[-1], backward=False)
-    if view.entries and view.first:
-        preceding = cursor_text(placed, view.entries[0], backward=True)
+    if entries and view.first + len(entries) < view.total:
+        following = cursor_text(placed, view.rows[-1], backward=False)
+    if entries and view.first:
+        preceding = cursor_text(placed, view.rows[0], backward=True)
     return PageAnswer(
         **about(placed, fresh),
         offset=view.first,
@@ -225,6 +222,7 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
         details=request.details,
         group=request.group,
         compare=request.compare,
+        profiles=request.profiles,
     )
 
 
@@ -239,24 +237,25 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
     details: bool = True,
     group: str | None = None,
     compare: str | None = None,
+    profiles: bool = False,
 ) -> MemberAnswer:
-    """A member's rank, if wanted with that in the window before; or NotRanked."""
-    ranks = ranks_within(services, placed, group)
-    if exact or neighbors:
-        view = await ranks.member(placed, member, neighbors, details=details)
+    """A member's rank, and on request its rank in the previous window. Raises NotRanked."""
+    if exact or neighbors or group is not None:
+        selection = selected(placed, group)
+        view = await services.ranks.member(placed, member, neighbors, selection, profiles=profiles)
     else:
-        view = await ranks.about(placed, member, details=details)
+        view = await services.ranks.about(placed, member, profiles=profiles)
     before = await _previous(services, placed, member, group) if previous else UNSET
-    if view.member is None:
+    if view.member_at is None:
         error = _not_ranked(services, placed, member, view.total, group)
         error.previous = before
         if group is not None:
             await note_waiting(services, placed, group, member, error)
         raise error
-    around = await completed(services, placed, view.entries, details=details)
+    around = await entries_of(services, placed, view, details=details)
     add_bands(placed, view, around)
     compared = await compare_ranks(services, placed, compare, around, group=view.group)
-    own = around.pop(view.entries.index(view.member))
+    own = around.pop(view.member_at)
     answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact
     answer.previous, answer.group, answer.compared = before, view.group or UNSET, compared
@@ -264,16 +263,20 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
 
 
 async def member_answers(
-    services: RankServices, placed: BoardWindow, members: Sequence[str], compare: str | None
+    services: RankServices,
+    placed: BoardWindow,
+    members: Sequence[str],
+    compare: str | None,
+    *,
+    profiles: bool = False,
 ) -> list[MemberAnswer | NotRanked]:
-    """Read several members of a window together, without neighbours."""
-    views = await services.ranks.members(placed, members)
-    entries = [view.member for view in views if view.member is not None]
-    rows = await completed(services, placed, entries)
+    """Read several members of a window together, without neighbors."""
+    views = await services.ranks.members(placed, members, profiles=profiles)
+    rows = await entries_of(services, placed, *views)
     compared, shown = await compare_ranks(services, placed, compare, rows), iter(rows)
     answers: list[MemberAnswer | NotRanked] = []
     for member, view in zip(members, views, strict=True):
-        if view.member is None:
+        if view.member_at is None:
             answers.append(_not_ranked(services, placed, member, view.total))
         else:
             fresh, own = services.freshness.shown(view.as_of), next(shown)
@@ -304,6 +307,7 @@ def _answer(
         rounded=own.rounded,
         clamped=own.clamped,
         band=own.band,
+        profile=own.profile,
         tier=own.tier,
         move=own.move,
         compared_rank=own.compared_rank,
@@ -320,13 +324,12 @@ async def _previous(
     earlier = placed.board.place(before)
     if is_gone(services.state, earlier, services.board_now_ms()):
         return None
-    view = await ranks_within(services, earlier, group and group.partition(":")[0]).member(
-        earlier, member, 0
-    )
-    if view.member is None:
+    selection = selected(earlier, group and group.partition(":")[0])
+    view = await services.ranks.member(earlier, member, 0, selection)
+    if (own := view.member) is None:
         return None
-    score = placed.definition.score_format.show(view.member.score)
-    return PreviousRank(before.id, view.member.rank, score, view.total, view.group or UNSET)
+    score = placed.definition.score_format.show(own.score)
+    return PreviousRank(before.id, own.rank, score, view.total, view.group or UNSET)
 
 
 async def ranks_of(
@@ -344,8 +347,7 @@ async def ranks_of(
         async with asyncio.timeout_at(until_s):
             placed = await shown_after(services, after, board, window, until_s)
             views = await services.ranks.members(placed, [*members])
-            entries = [view.member for view in views if view.member is not None]
-            return {entry.member: entry.rank for entry in entries}
+            return {entry.member: entry.rank for view in views for entry in view.entries}
     except (TimeoutError, Refused):
         return {}
 
@@ -376,29 +378,3 @@ def _not_ranked(
     elif others and not placed.counted.series.endless:
         error.hint = "other windows: " + ", ".join(f"window={name}" for name in others)
     return error
-
-
-async def completed(
-    services: RankServices, placed: BoardWindow, shown: Sequence[Ranked], *, details: bool = True
-) -> list[RankedEntry]:
-    """Add exact times and data from SQLite to entries from Redis."""
-    if not shown:
-        return []
-    standings: Sequence[Standing | None] = [None] * len(shown)
-    if not placed.computed and (details or any(row.clamped for row in shown)):
-        standings = await services.standings.of(placed, shown)
-    score_format, is_rounded = placed.definition.score_format, placed.board.scoring.rounded
-    entries = []
-    for (rank, member, ranked, tick_ms, clamped, _), own in zip(shown, standings, strict=True):
-        score, reached_ms, data = ranked, tick_ms, b""
-        if own is not None and (own.score == ranked or clamped):
-            score, reached_ms, data = own
-        entry = RankedEntry(rank, member, score_format.show(score), time_text(reached_ms))
-        if data:
-            entry.data = body.unpack(data)
-        if is_rounded:
-            entry.rounded = rounded(score)
-        if clamped and own is None:
-            entry.clamped = True
-        entries.append(entry)
-    return entries

@@ -93,9 +93,9 @@ async def test_one_who_waits_and_gives_up_disturbs_nobody() -> None:
 
 async def test_a_lone_request_is_sent_at_once_and_later_ones_still_share_a_call() -> None:
     asked = Asked()
-    coalescer: Coalescer[str, int, int] = Coalescer(asked, 10)
+    coalescer: Coalescer[str, int, int] = Coalescer(asked, 10, at_once=True)
     asked.open.clear()
-    requests = [asyncio.create_task(coalescer.ask("a", n, alone=True)) for n in (1, 2, 3)]
+    requests = [asyncio.create_task(coalescer.ask("a", n)) for n in (1, 2, 3)]
     await asyncio.sleep(0)
     assert asked.calls == [("a", [1])]
     asked.open.set()

@@ -20,8 +20,7 @@ from aiohttp import web
 from agent.api.http import bodies, connections
 from agent.api.http.connections import BoundedServer
 from agent.api.http.response import Response
-from agent.boards.catalog import BoardWindow
-from agent.ranks.reads import Ranks, View
+from agent.ranks.reads import Ranks
 from agent.service.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
 from tests.integration.fixtures.api_rig import Api, running_api
 from tests.waiting import eventually
@@ -281,11 +280,11 @@ async def test_of_large_pages_only_a_few_are_made_at_once(
     await eventually(lambda: shows_best(api))
     held, go_on, read = list[int](), asyncio.Event(), Ranks.page
 
-    async def slow(ranks: Ranks, placed: BoardWindow, offset: int, limit: int) -> View:
+    async def slow(ranks, placed, offset, limit, *others, **options):
         if limit > LARGE_ANSWER_ROWS:
             held.append(limit)
             await go_on.wait()
-        return await read(ranks, placed, offset, limit)
+        return await read(ranks, placed, offset, limit, *others, **options)
 
     monkeypatch.setattr(Ranks, "page", slow)
     async with asyncio.TaskGroup() as group:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.catalog import BoardWindow
-from agent.ranks.reads import View
+from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
 
@@ -77,9 +77,9 @@ async def test_under_load_far_ranks_may_be_estimates_unless_exact_ones_are_asked
         ranks, estimated = api.services.ranks, list[str]()
         read = ranks.about
 
-        async def about(placed: BoardWindow, member: str, *, details: bool) -> View:
+        async def about(placed: BoardWindow, member: str, *, profiles: bool) -> View:
             estimated.append(member)
-            return await read(placed, member, details=details)
+            return await read(placed, member, profiles=profiles)
 
         monkeypatch.setattr(ranks, "about", about)
         for late_ms in (120, 130):

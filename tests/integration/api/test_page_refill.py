@@ -16,13 +16,13 @@ async def test_a_missing_page_is_read_once_unless_that_fails(tmp_path, monkeypat
     reads, misses, released = [], [], asyncio.Event()
     page, wait_for_refill = Ranks.page, TopPages.wait_for_refill
 
-    async def held(ranks, *arguments):
+    async def held(ranks, *arguments, **options):
         reads.append(arguments)
         if len(reads) == 1:
             await released.wait()
             if first_fails:
                 raise Unavailable("rank_store_down", "Redis is unavailable")
-        return await page(ranks, *arguments)
+        return await page(ranks, *arguments, **options)
 
     def counted(cache, key):
         misses.append(key)

@@ -1,7 +1,5 @@
 """With `redis.details`, a hash beside each sorted set has the exact standing of its members."""
 
-import asyncio
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -12,8 +10,7 @@ from agent.boards.windows.spec import WindowSpec
 from agent.crdt import body
 from agent.entry import Entry
 from agent.projection import backfill
-from agent.ranks.details import fetch_details
-from agent.ranks.reads import Ranks
+from agent.ranks.details import unpack_details
 from tests.integration.fixtures.projection_rig import KEYS, rig
 from tests.waiting import eventually
 
@@ -22,12 +19,11 @@ HASH = KEYS.board("b", "all") + ":details"
 
 async def stored(agent):
     """(score, time, data) by member, of every field in the hash."""
-    names = await agent.redis.hkeys(HASH)
-    standings = await fetch_details(agent.client, agent.placed("b"), {0: names}) if names else {}
-    return {
-        name.decode(): own and (own.score, own.reached_ms, own.data and body.unpack(own.data))
-        for name, own in standings.items()
-    }
+    standings = {}
+    for name, value in (await agent.redis.hgetall(HASH)).items():
+        score, reached_ms, data = unpack_details(value)
+        standings[name.decode()] = score, reached_ms, data and body.unpack(data)
+    return standings
 
 
 async def stores(agent, expected):
@@ -106,27 +102,3 @@ async def test_only_windows_that_need_details_have_them_and_they_expire(tmp_path
         assert await agent.redis.keys("*:details") == [f"{key}:details".encode()]
         assert abs(await agent.redis.ttl(f"{key}:details") - await agent.redis.ttl(key)) < 60
         assert await agent.redis.ttl(key) > 0
-
-
-async def test_sharded_reads_use_short_calls_unless_they_need_details_from_shards(tmp_path, server):
-    async def batch_sizes(board, *, in_redis=False, details=True):
-        async def record(_placed, steps, _decoder):
-            sizes.append(len(steps))
-            return steps
-
-        ring, redis = replace(config.ring, shards=16), replace(config.redis, details=in_redis)
-        ranks = Ranks(replace(config, ring=ring, redis=redis), agent.client, None, agent.projector)
-        ranks._views, ranks.batch_size, sizes, placed = record, 64, [], agent.placed(board)
-        await asyncio.gather(
-            *(ranks.member(placed, f"m{n}", 0, details=details) for n in range(64))
-        )
-        return sizes
-
-    async with rig(tmp_path / "eu", server.url) as agent:
-        config = agent.config
-        agent.define("b", rule="sum")
-        agent.define("exact", rule="sum", windows=(WindowSpec("day"),), score=ScoreRange(0, 1_000))
-        assert await batch_sizes("b") == [64]
-        assert await batch_sizes("b", details=False) == [32, 32]
-        assert await batch_sizes("b", in_redis=True) == [32, 32]
-        assert await batch_sizes("exact") == [32, 32]

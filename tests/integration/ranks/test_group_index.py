@@ -11,10 +11,10 @@ from agent.boards.groupings import Grouping
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import Unavailable
-from agent.ranks import group_ranks
+from agent.ranks import reads
 from agent.ranks.client import ACL_RULES
 from agent.ranks.group_index import index_keys, sort_key
-from agent.ranks.group_ranks import WithinGroup, group_sizes, selection_of
+from agent.ranks.group_ranks import group_sizes, selection_of
 from agent.repair.redis_compare import WindowComparer, compare_keys
 from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.corrections import Correct
@@ -33,8 +33,8 @@ async def shown(agent):
         for grouping in placed.definition.groups:
             for value, _, _ in (await group_sizes(ranks, placed, grouping, b"", 1_000)).sizes:
                 text = f"{grouping.name}:{value.decode()}"
-                within = WithinGroup(ranks, selection_of(placed.definition.groups, text, True))
-                view = await within.page(placed, 0, 5_000)
+                selection = selection_of(placed.definition.groups, text, True)
+                view = await ranks.page(placed, 0, 5_000, selection)
                 groups[text] = {row.member: row.score for row in view.entries}
         return groups
     return None
@@ -109,14 +109,16 @@ async def test_concurrent_group_reads_are_batched_like_plain_reads(agent):
     async with agent.projecting():
         await eventually(lambda: shown(agent))
         placed = agent.placed("b")
-        within = WithinGroup(agent.ranks, selection_of((COUNTRY,), "country", False))
-        for sources, ranks in [
+        within = selection_of((COUNTRY,), "country", False)
+        for groups, ranks in [
             ([within], [1, 1, 2, 2, 3, 3]),
-            ([within, agent.ranks], [1, 1, 2, 2, 3, 3, 1, 2, 3, 4, 5, 6]),
+            ([within, None], [1, 1, 2, 2, 3, 3, 1, 2, 3, 4, 5, 6]),
         ]:
-            reads = [source.member(placed, f"m{n}", 0) for source in sources for n in range(6)]
-            assert [view.member.rank for view in await asyncio.gather(*reads)] == ranks
-            assert agent.ranks.batch_size > 1  # otherwise each read gets its details alone
+            views = await asyncio.gather(
+                *(agent.ranks.member(placed, f"m{n}", 0, each) for each in groups for n in range(6))
+            )
+            assert [view.member.rank for view in views] == ranks
+            assert len({id(view.reading) for view in views}) == 2 * len(groups)  # one, then five
 
 
 async def test_a_backfill_of_several_chunks_includes_concurrent_changes(agent):
@@ -188,7 +190,7 @@ async def test_groupings_change_while_the_board_is_served(agent):
 
 @pytest.mark.parametrize("lost", [[INDEX], [MEMBERS], [INDEX, MEMBERS], [SET]])
 async def test_a_lost_key_fails_reads_until_it_is_rebuilt(agent, lost, monkeypatch):
-    monkeypatch.setattr(group_ranks, "INDEX_TRIES", 1)
+    monkeypatch.setattr(reads, "INDEX_TRIES", 1)
     agent.define("b", rule="sum", groups=(COUNTRY,))
     add(agent, "ann", country="DE")
     async with agent.projecting():

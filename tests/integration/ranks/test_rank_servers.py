@@ -133,7 +133,7 @@ async def test_reads_from_a_replica_say_how_old_they_are(
             assert sum(after[1:]) >= sum(before[1:]) + 20, "replicas have answered"
             agent.add("points", {"player-000001": 5})
             await agent.projected("points")
-            agent.ranks.require_newest()  # as a read with `after` does
+            agent.ranks.sets.require_newest()  # as a read with `after` does
             assert (await agent.scores("points"))["player-000001"] == scores["player-000001"] + 5
 
 

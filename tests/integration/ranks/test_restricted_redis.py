@@ -38,7 +38,7 @@ async def use_everything(agent):
         client = agent.rank_store.reads
         for board in boards:
             await agent.projected(board)
-            agent.ranks.require_newest()
+            agent.ranks.sets.require_newest()
             placed = agent.placed(board)
             assert (await agent.ranks.member(placed, "m5", 1)).member.score == 6
             assert (await agent.ranks.among(placed, [b"m1", b"m2"])).total == 2

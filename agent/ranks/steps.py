@@ -1,0 +1,124 @@
+"""The instructions that ranks.lua takes, and its decoded reply."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import repeat
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+
+from agent.boards.score_encoding import ScoreEncoding
+from agent.ranks.group_index import ID_BYTES, SORT_KEY_BYTES, composite_in
+from agent.ranks.shard_set import ShardSet
+from agent.shards import NO_SHARD
+
+_MEMBER_AT = ID_BYTES + SORT_KEY_BYTES  # in an element of a group index
+
+Row: TypeAlias = tuple[int, bytes, int]
+"""A composite in the window's declared encoding, its member, and the member's shard."""
+
+
+class Selection(NamedTuple):
+    """A grouping's position in the index, from 1, and the name of one of its groups.
+
+    Without a name, it selects the group of the requested member.
+    """
+
+    layout: str
+    position: int
+    name: bytes
+
+
+class Step(msgspec.Struct, frozen=True, gc=False):
+    """One instruction, for the whole window or within `group`. By `kind`, it returns:
+
+    range: a slice of each set, which skips `above` rows and has up to `below`, for the page at the
+        offset `subject`.
+    around: a slice of each set, with `above` rows before the anchor and `below` after it.
+    rank, local_rank: how many rows outrank the anchor, in all shards or only in `home`.
+    better: how many rows have a better composite than the anchor.
+    scores: the composites of the members `subject` in shard `home`.
+    lookup: only the details and profiles of those members.
+    sample: the composites at the positions `subject` in shard `home`.
+    groups: the name, size and vacant seats of up to `below` groups that follow the value `subject`.
+
+    The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
+
+    The first five kinds return one part per script call, or none for an unranked member. A part
+    has the member's sort key, the count and the slices; within a group also its name, size and
+    vacant seats. A slice has its shard, the position of its first row, the number of rows with a
+    better composite than that row, and its rows.
+    """
+
+    kind: str
+    home: int = NO_SHARD
+    subject: Any = b""
+    above: int = 0
+    below: int = 0
+    score: int | None = None
+    tie: int | None = None
+    group: Selection | None = None
+
+    def at(self, composite: int, encoding: ScoreEncoding) -> Step:
+        """Anchor the step at a composite, which is split because Lua has only 53 bits."""
+        score, tie = divmod(composite, 1 << self._tie_bits(encoding))
+        return msgspec.structs.replace(self, score=score, tie=tie)
+
+    def composite(self, encoding: ScoreEncoding) -> int:
+        """The composite that was passed to `at`."""
+        assert self.score is not None
+        return (self.score << self._tie_bits(encoding)) + (self.tie or 0)
+
+    def _tie_bits(self, encoding: ScoreEncoding) -> int:
+        return encoding.b if self.group is None else 32
+
+
+class Reading(msgspec.Struct):
+    """The parts that each step returned, and the sets they came from. `lsn` is this shard's.
+
+    details, profiles: by member, as Redis stores them. A member that is missing is unknown.
+    is_split: each shard was read separately, so a member was located only in its own shard, and
+        the rows of slices were not looked up.
+    """
+
+    results: list[list[Any]]
+    details: dict[bytes, bytes]
+    profiles: dict[bytes, bytes]
+    is_split: bool
+    is_grouped: bool
+    declared: ScoreEncoding
+    sets: Mapping[int, ShardSet]
+    total: int
+    lsn: int
+    as_of: Mapping[str, int | None]
+
+    def composite(self, shard: int, key: bytes) -> int:
+        """Convert a group's sort key, or a Redis score, which may have an exponent."""
+        if self.is_grouped:
+            return composite_in(key)
+        return self.declared.recode(int(float(key)), self.sets[shard].encoding)
+
+    def rows(self, shard: int, elements: Sequence[bytes]) -> Iterator[Row]:
+        """Decode the rows of a slice."""
+        if self.is_grouped:
+            return (
+                (composite_in(each[ID_BYTES:_MEMBER_AT]), each[_MEMBER_AT:], shard)
+                for each in elements
+            )
+        composites, stored = map(int, map(float, elements[1::2])), self.sets[shard].encoding
+        if stored.b != self.declared.b:
+            composites = map(self.declared.recode, composites, repeat(stored))
+        return zip(composites, elements[::2], repeat(shard))
+
+    def decode(self, row: Row) -> tuple[int, int | None, bool]:
+        """A row's score, the start of the tick in which it was reached, and whether it is clamped.
+
+        Ties `shared` and `member` keep no time. A clamped score is at the limit of what Redis can
+        store, and the true one may lie beyond it.
+        """
+        composite, declared = row[0], self.declared
+        stored = declared if self.is_grouped else self.sets[row[2]].encoding
+        score = composite >> declared.b
+        in_set = composite if stored.b == declared.b else stored.recode(composite, declared)
+        return score, stored.reached_ms_of(in_set), abs(score) >= stored.score_limit

@@ -1,0 +1,141 @@
+"""Merges the parts that a step returned into the order that a single sorted set would have."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from agent.ranks.shard_set import rebuilding
+from agent.ranks.steps import Reading, Row, Step
+
+
+class NoIndex(Exception):
+    """A shard's group index is missing or has another layout."""
+
+
+class Ranked(NamedTuple):
+    """A row as far as its sort key describes it; see `Reading.decode`."""
+
+    rank: int
+    member: str
+    score: int
+    reached_ms: int | None
+    clamped: bool
+    composite: int
+
+
+class View(msgspec.Struct):
+    """Consecutive rows of a window or of a group, at one moment.
+
+    total: the size of the window or group. first: how many members precede the first row.
+    ranks: of the rows, from 1. With ties `shared`, equal scores share the best (1, 2, 2, 4).
+    member_at: the index of the requested member's row; None if it is not ranked.
+    exact: false if the rank is an estimate.
+    vacant_seats: the members of a division that are not ranked, such as banned ones.
+    """
+
+    reading: Reading
+    total: int
+    first: int = 0
+    rows: Sequence[Row] = ()
+    ranks: Sequence[int] = ()
+    member_at: int | None = None
+    exact: bool = True
+    group: str | None = None
+    vacant_seats: int = 0
+
+    @property
+    def lsn(self) -> int:
+        """The position in this shard's log that the ranks include. A computed window may lag."""
+        return self.reading.lsn
+
+    @property
+    def as_of(self) -> Mapping[str, int | None]:
+        """By region, the time in ms up to which the ranks include its writes; None if unknown."""
+        return self.reading.as_of
+
+    @property
+    def entries(self) -> tuple[Ranked, ...]:
+        """The rows without their details."""
+        return tuple(
+            Ranked(rank, row[1].decode(errors="replace"), *self.reading.decode(row), row[0])
+            for rank, row in zip(self.ranks, self.rows, strict=True)
+        )
+
+    @property
+    def member(self) -> Ranked | None:
+        """The requested member's entry; None if it is not ranked."""
+        return None if self.member_at is None else self.entries[self.member_at]
+
+
+def view_of(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
+    """The view that a step of the kinds `range`, `around`, `rank` or `local_rank` asked for."""
+    view = View(reading, reading.total)
+    if step.group is not None:
+        if not all(parts):
+            raise NoIndex
+        if not parts or step.group.name not in (b"", parts[0][3]):
+            return View(reading, 0)
+        view.group = parts[0][3].decode(errors="replace")
+        view.total, view.vacant_seats = (sum(part[at] for part in parts) for at in (4, 5))
+    if not parts:
+        return view
+    key, ahead, slices = parts[0][:3]
+    for part in parts[1:]:
+        ahead, slices = ahead + part[1], slices + part[2]
+    own = key and (reading.composite(step.home, key), step.subject, step.home)
+    if step.kind in ("range", "around"):
+        _select(view, step, slices, own)
+    else:
+        view.first, view.rows, view.ranks, view.member_at = ahead, (own,), (ahead + 1,), 0
+    return view
+
+
+def _select(view: View, step: Step, slices: Sequence[Any], own: Row | None) -> None:
+    """Merge slices that were all read from the top or around one anchor, and keep a step's rows."""
+    reading, encoding = view.reading, view.reading.declared
+    rows: list[Row] = []
+    first, is_shared = 0, encoding.ties == "shared"
+    tied: dict[int, int] = {}  # by composite, the rows that have it but precede the slices
+    for shard, position, better, elements in slices:
+        count, first = len(rows), first + position
+        if elements:
+            rows += reading.rows(shard, elements)
+            if is_shared:
+                tied[rows[count][0]] = tied.get(rows[count][0], 0) + position - better
+    if len(slices) > 1:
+        rows.sort(reverse=not encoding.low)
+    if step.kind == "range":
+        skipped = first if slices else step.above  # an unknown group has no slice
+        start, end = step.subject - skipped, step.above + step.below - skipped
+    elif own:
+        try:
+            anchor = rows.index(own)
+        except ValueError:
+            raise rebuilding("the group index in Redis is corrupt") from None
+        start, end = max(0, anchor - step.above), anchor + 1 + step.below
+        view.member_at = anchor - start
+    else:  # a cursor, whose row is not shown
+        cursor, low = (step.composite(encoding), step.subject), encoding.low
+        anchor = bisect_left(rows, True, key=lambda row: row[:2] == cursor or (row > cursor) == low)
+        start = anchor + (anchor < len(rows) and rows[anchor][:2] == cursor)
+        start, end = (
+            (max(0, anchor - step.above), anchor) if step.above else (start, start + step.below)
+        )
+    view.first, view.rows = first + start, rows[start:end]
+    view.ranks = range(view.first + 1, view.first + 1 + len(view.rows))
+    if is_shared and view.rows:
+        view.ranks = shared_ranks(rows[:end], first, tied)[start:]
+
+
+def shared_ranks(rows: Sequence[Row], first: int, tied: Mapping[int, int]) -> list[int]:
+    """The ranks of rows from the position `first` on, where equal composites share a rank."""
+    ranks, rank, composite = [], 0, None
+    for position, row in enumerate(rows, first + 1):
+        if row[0] != composite:
+            composite, rank = row[0], position - tied.get(row[0], 0)
+        ranks.append(rank)
+    return ranks
