@@ -17,10 +17,10 @@ PROBE_S = 0.8  # with jitter, less than a second
 PROBED_ERRORS = frozenset({"unreachable", "refused"})
 PARTIAL_FANOUT_STALEST = 1
 PARTIAL_FANOUT_RANDOM = 2
-BATCH_ROWS_PER_POKE, BATCH_POKES_MAX = 2, 6
+BATCH_ROWS_PER_POKE, BATCH_POKES_MAX = 2, 8
 # Of two agents, the one with the later name waits longer, so that the other makes the calls.
 # Concurrent exchanges in both directions would carry each row twice.
-LATER_NAME_FACTOR = 1.5
+LATER_NAME_FACTOR = 1.4
 
 
 def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[Peer]:

@@ -23,7 +23,7 @@ def chunk(rows, *, head=True):
         (chunk(0), chunk(0), 0),
         (chunk(1), chunk(0), 0),
         (chunk(4), chunk(4), 4),
-        (chunk(0), chunk(500), 6),
+        (chunk(0), chunk(500), 8),
         (chunk(500, head=False), chunk(0), 0),
         (chunk(0), chunk(500, head=False), 0),
         (None, chunk(500), 0),
@@ -36,7 +36,7 @@ def test_delay_grows_with_the_rows_and_spares_backlogs(pushed, pulled, pokes):
         reply = Reply(Sender(called, 2, 2, NO_BOOT), b"", None, pulled, None, 0)
         # Whoever called last, b waits longer, so that the calls do not keep crossing.
         assert schedule.batching_s(request, reply, 1.0, "a") == pokes
-        assert schedule.batching_s(request, reply, 1.0, "b") == 1.5 * pokes
+        assert schedule.batching_s(request, reply, 1.0, "b") == 1.4 * pokes
 
 
 @pytest.fixture
