@@ -164,6 +164,7 @@ class ExchangeServer:
             link.reachable.set()
             poke_s = peers.config.gossip.poke_s
             link.batches_until = now_s + schedule.batching_s(request, reply, poke_s, me.agent)
+            link.rescheduled.set()
             if not exchange.is_probe(request):
                 link.succeeded(now_s, peers.now_ms())
             if reply.chunks:

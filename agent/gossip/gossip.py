@@ -147,9 +147,9 @@ class Gossip:
         if commit.state.ring is not self._ring:
             self._ring = commit.state.ring
             self._ring_changed(commit.state)
-        peers = len(self._peers.links)
-        is_news = commit.own or (commit.rows and peers > self._settings.fanout_all_max)
-        if not (peers and is_news) or self._poke_at is not None:
+        links = self._peers.links.values()
+        is_news = commit.own or (commit.rows and len(links) > self._settings.fanout_all_max)
+        if not is_news or self._poke_at is not None or all(link.due.is_set() for link in links):
             return
         self._poke_at = asyncio.get_running_loop().call_later(self._settings.poke_s, self._poke)
 
@@ -202,13 +202,14 @@ class Gossip:
         The peer's own exchanges carry the rows meanwhile and extend the delay. It ends after one
         interval, because only a caller learns clock offsets and acknowledgements.
         """
-        clock, settings = asyncio.get_running_loop().time, self._settings
-        latest_s = clock() + settings.interval_s
+        clock = asyncio.get_running_loop().time
+        latest_s = clock() + self._settings.interval_s
         while not self._peers.waiters:
             left_s = min(link.batches_until, latest_s) - clock()
             if left_s < TIMER_RESOLUTION_S:
                 return
-            await asyncio.sleep(min(left_s, settings.poke_s))
+            link.rescheduled.clear()
+            await is_set_within(link.rescheduled, left_s)
 
     async def _wait_until_reachable(self, link: PeerConnection) -> None:
         """Probe a peer until it responds or calls. A probe does not wait for the previous one.

@@ -59,6 +59,7 @@ class PeerConnection(Endpoint):
     reachable: set when it calls, or responds to a probe.
     pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
     batches_until: until when to collect rows for the next exchange (`schedule.batching_s`).
+    rescheduled: set when its exchange has moved that time, or a request waits for replication.
     """
 
     log: int = 0
@@ -80,6 +81,7 @@ class PeerConnection(Endpoint):
     pulled_from: int = 0
     pulls_until: float = 0.0
     batches_until: float = 0.0
+    rescheduled: asyncio.Event = field(default_factory=asyncio.Event)
     due: asyncio.Event = field(default_factory=asyncio.Event)
     began: float = 0.0
     last_success: float | None = None

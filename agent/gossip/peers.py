@@ -259,6 +259,8 @@ class Peers:
     def waiting(self) -> Iterator[None]:
         """Do not delay exchanges to batch rows within this context: a request waits for one."""
         self.waiters += 1
+        for link in self.links.values():
+            link.rescheduled.set()
         try:
             yield
         finally:

@@ -82,9 +82,9 @@ class Pace:
         shared_s = REST_PER_COMMIT_S * self._turn_commits if self._turn_commits > 1 else 0.0
         batching_s = min(shared_s, BATCHING_MAX_S, self.look_s)
         busy_s = min(REST_MAX_S, REST_TIMES * (ended_s - self._began_s))
-        await asyncio.sleep(max(busy_s, interval_s))
-        if not self._waiters and clock() < ended_s + batching_s:
-            await is_set_within(self._asked, ended_s + batching_s - clock())
+        if batching_s and not self._waiters:
+            await is_set_within(self._asked, batching_s)
+        await asyncio.sleep(ended_s + max(busy_s, interval_s) - clock())
         if not self._woken.is_set():
             await is_set_within(self._woken, ended_s + self.look_s - clock())
 
