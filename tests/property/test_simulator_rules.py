@@ -105,7 +105,7 @@ def _script_for_j() -> list[ev.Event]:
         *_exchanges(at + 20 * MINUTE_MS + 10, 1),
         *(ev.Keep(at + 21 * MINUTE_MS + i, 0) for i in range(3)),
         ev.Writes(at + 22 * MINUTE_MS, 0, ((more,),)),
-        *_exchanges(later + 10, 1, times=2),
+        *_exchanges(later + 10, 1, times=1),
         ev.Start(later + 100, 0, "wipe", 5),
     ]
 
