@@ -268,6 +268,7 @@ async def _started(
         await ring.add(name, start=False)
     for name in layout.agents:
         ring.change(name, "ring", "seeds", [agent.advertise for agent in ring.agents.values()])
+        ring.change(name, "redis", "details", region_of(name) != layout.regions[0])
         if layout.machines > 1:
             region = region_of(name)
             ring.change(name, "agent", "region", region)
