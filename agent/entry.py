@@ -307,14 +307,12 @@ def rfc3339(ms: int) -> str:
     """
     if not TIME_MS_MIN <= ms <= TIME_MS_MAX:
         ms = min(max(ms, TIME_MS_MIN), TIME_MS_MAX)
-    return (
-        f"{_date(ms // _DAY_MS)}{_MINUTES[ms // 60_000 % 1_440]}"
-        f"{_SECONDS[ms // 1_000 % 60]}{_FRACTIONS[ms % 1_000]}"
-    )
+    days, ms = divmod(ms, 86_400_000)
+    minute, second = _MINUTES[ms // 60_000], _SECONDS[ms // 1_000 % 60]
+    return f"{_date(days)}{minute}{second}{_FRACTIONS[ms % 1_000]}"
 
 
 # Every row of a page has a time, and `datetime` would format it at several times the cost.
-_DAY_MS = 86_400_000
 _MINUTES = [f"T{hour:02}:{minute:02}:" for hour in range(24) for minute in range(60)]
 _SECONDS = [f"{second:02}" for second in range(60)]
 _FRACTIONS = [f".{ms:03}Z" for ms in range(1_000)]

@@ -1,7 +1,7 @@
 """Redis client: limits connections and the time of each command, and never retries.
 
 Connections are replaced after an error, and after `CONNECTION_S`: behind one address another server
-may have become the primary, while the old one still answers old connections.
+may have become the primary, while the old one still serves old connections.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from agent.ranks.connection import Command, Connection, Endpoint
 from agent.ranks.keys import TAGS, Keys
 from agent.ranks.primary import Finder, Servers
 
-READ_CONNECTIONS_MAX = 16  # each serves thousands of reads a second
+READ_CONNECTIONS_MAX = 16  # each serves thousands of reads per second
 WRITE_CONNECTIONS_MAX = 2  # the projector sends one command at a time
 PIPELINE_MAX = 500  # commands in one round trip
-SILENT_S = 1.0  # how long a command may take after one that had no answer
+AFTER_TIMEOUT_S = 1.0  # the time limit of a command that follows a timeout
 BLOCKED_RETRY_S = 60.0  # until a rejected optional command is tried again
 CONNECTION_S = 5.0  # then a new one is made, which takes about a millisecond
 # Everything that an agent sends, directly or from its scripts; valid from Redis 6.2 on.
@@ -47,7 +47,7 @@ class Renewal:
     since_s: float = -math.inf
 
     def demand(self) -> None:
-        """Replace every present connection before its next command."""
+        """Replace every open connection before its next command."""
         self.since_s = time.monotonic()
 
 
@@ -78,7 +78,7 @@ class RankClient:
     """A client that connects with its first command.
 
     Every command raises redis.exceptions.RedisError or OSError (TimeoutError is one) after
-    `timeout_s` at the latest. Then it is unknown whether Redis did it.
+    `timeout_s` at the latest. Then it is unknown whether Redis executed it.
 
     Args:
         url: `redis.url`: of one server, or of Sentinels or a cluster.
@@ -104,7 +104,7 @@ class RankClient:
         options: dict[str, Any] = dict(parse_url(servers.url))
         self._endpoint = Endpoint.of(options)
         self._timeout_s = timeout_s
-        self._silent = False  # whether the last command timed out
+        self._timed_out = False  # of the last command
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
         self.renewal = renewal or Renewal()
         self._connections_max: int = options.get("max_connections", connections_max)
@@ -142,7 +142,7 @@ class RankClient:
 
     async def existing(self, keys: Sequence[str]) -> list[bool]:
         """Whether each key exists."""
-        return [bool(answer) for answer in await self.pipeline([("EXISTS", key) for key in keys])]
+        return [bool(reply) for reply in await self.pipeline([("EXISTS", key) for key in keys])]
 
     async def by_node(self, shards: Sequence[int]) -> list[tuple[RankClient, list[int]]]:
         """Group shards by the server that stores them, each group with a client for it."""
@@ -190,21 +190,21 @@ class RankClient:
                 self._idle.append(connection)
                 self._released.set()
         except harmless:
-            self._silent = False
+            self._timed_out = False
             raise
         except (RedisError, OSError) as error:
             self._failed(error)
             raise
-        self._silent = False
+        self._timed_out = False
         return replies
 
     @property
     def _limit_s(self) -> float:
         """The time limit. It is short after a timeout, so that reads fail fast during an outage."""
-        return min(SILENT_S, self._timeout_s) if self._silent else self._timeout_s
+        return min(AFTER_TIMEOUT_S, self._timeout_s) if self._timed_out else self._timeout_s
 
     def _failed(self, error: Exception) -> None:
-        self._silent = isinstance(error, TimeoutError)
+        self._timed_out = isinstance(error, TimeoutError)
         self.renewal.demand()
 
     def _take_idle(self) -> Connection | None:

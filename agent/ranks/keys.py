@@ -30,7 +30,7 @@ TAGS = (
 )
 # fmt: on
 
-# The meaning of the numbers in Redis. After another version everything is refilled.
+# The meaning of the numbers in Redis. Data of another version is rebuilt.
 CODE_VERSION = 2
 
 GUARD_FIELDS = ("ring", "region", "agent", "log", "lsn", "batch")
@@ -156,7 +156,7 @@ def fits(meta: Mapping[str, str], placed: BoardWindow) -> bool:
 
 
 def texts(fields: Fields) -> dict[str, str]:
-    """A hash as text; bytes that are no text are escaped."""
+    """A hash as text; invalid UTF-8 is escaped."""
     return {
         name.decode(errors="backslashreplace"): value.decode(errors="backslashreplace")
         for name, value in fields.items()
@@ -203,7 +203,7 @@ class Watermark:
 
     batch: from a random number after each rebuild, so that a delayed duplicate of an earlier change
     never matches. lease_until_ms: other agents only see that it moves (`LeaseTimer`), or that 0
-    gives up the lease. has_profiles: the hash of profiles should exist; a separate key could be
+    releases the lease. has_profiles: the hash of profiles should exist; a separate key could be
     evicted together with it.
     """
 

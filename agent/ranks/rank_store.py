@@ -12,7 +12,7 @@ class RankStore:
     """The clients of a Redis or Valkey, and the server itself where it is embedded.
 
     writes: for the projector alone. reads: for everything else, so that reads never delay writes.
-    replica: for reads of ranks that may be a moment older, if it was asked for.
+    replica: for reads of ranks that may be a moment older, if one is configured.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class RankStore:
             await self.embedded.run()
 
     async def close(self) -> None:
-        """Close the clients and end the embedded server."""
+        """Close the clients and stop the embedded server."""
         await self.writes.close()
         await self.reads.close()
         if self.replica is not None:

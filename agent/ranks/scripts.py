@@ -22,7 +22,7 @@ ScriptCall: TypeAlias = tuple[Sequence[Argument], Sequence[Argument]]  # keys an
 STEP_ARGUMENTS_MAX = 4_000
 # Redis' msgpack for Lua knows strings, and no binary type.
 pack: Callable[[Sequence[object]], bytes] = msgpack.Packer(use_bin_type=False).pack
-# Small steps of one call; Redis does about a million a second.
+# Small steps of one call; Redis runs about a million per second.
 STEPS_MAX = 1_000
 
 
@@ -107,13 +107,13 @@ class Change:
         self._step("SET", (key,), value)
 
     def fields(self, key: str, fields: Mapping[str, str]) -> None:
-        """Set fields of a hash; others stay."""
+        """Set fields of a hash; others are kept."""
         if key.endswith(META_SUFFIX):
             self._sets.add(key.removesuffix(META_SUFFIX))
         self._step("HSET", (key,), *chain.from_iterable(fields.items()))
 
     def set_fields(self, key: str, fields: Mapping[bytes, bytes]) -> None:
-        """Set fields of a hash that is no meta; at most STEP_ARGUMENTS_MAX / 2."""
+        """Set fields of a hash that is not a meta; at most STEP_ARGUMENTS_MAX / 2."""
         self._step("HSET", (key,), *chain.from_iterable(fields.items()))
 
     def delete_fields(self, key: str, fields: Sequence[bytes]) -> None:
@@ -146,7 +146,7 @@ class Change:
         self._step("DROP", (board, key), member)
 
     async def apply(self, client: RankClient, guards: Mapping[str, Guard]) -> bool:
-        """Do all steps if every guard holds; returns whether it did. Unknown after a RedisError."""
+        """Run all steps if every guard holds, and return whether they ran. Unknown on errors."""
         arguments: list[Argument] = [len(guards), len(self._sets)]
         for expected in guards.values():
             arguments += expected

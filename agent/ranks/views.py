@@ -72,7 +72,7 @@ class View(msgspec.Struct):
 
 
 def view_of(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
-    """The view that a step of the kinds `range`, `around`, `rank` or `local_rank` asked for."""
+    """The view that a step of the kinds `range`, `around`, `rank` or `local_rank` requested."""
     view = View(reading, reading.total)
     if step.group is not None:
         if not all(parts):

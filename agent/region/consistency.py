@@ -1,4 +1,4 @@
-"""Freshness of answers (`as_of`, `max_lag_ms`), and positions for reads of own writes."""
+"""Freshness of responses (`as_of`, `max_lag_ms`), and positions for reads of own writes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ AsOf = dict[str, str | None]
 
 
 class Freshness(NamedTuple):
-    """Up to which time an answer includes each region's writes.
+    """Up to which time a response includes each region's writes.
 
     as_of: region -> RFC 3339, None while nothing is known of one of its agents.
     max_lag_ms: over all regions; None while one of them is unknown.
@@ -26,7 +26,7 @@ class Freshness(NamedTuple):
     max_lag_ms: int | None
 
     def require(self, lag_ms_max: int | None) -> None:
-        """Refuse (`too_stale`) an answer that is staler than the caller accepts."""
+        """Reject (`too_stale`) a response that is staler than the caller accepts."""
         if lag_ms_max is None or (self.max_lag_ms is not None and self.max_lag_ms <= lag_ms_max):
             return
         behind = [region for region, at in self.as_of.items() if at is None]
@@ -43,55 +43,55 @@ class Freshness(NamedTuple):
 
 
 def least_fresh(parts: Sequence[Freshness]) -> Freshness:
-    """The freshness of an answer that is made of several."""
+    """The freshness of a response that combines several."""
     if len(parts) == 1:
         return parts[0]
-    as_of = least_as_of(*(part.as_of for part in parts))  # of one form: it sorts as time
+    as_of = least_as_of(*(part.as_of for part in parts))  # these strings sort by time
     lags = [part.max_lag_ms for part in parts]
     behind = [lag for lag in lags if lag is not None]
     return Freshness(as_of, max(behind) if len(behind) == len(lags) else None)
 
 
 def lag_ms_of(as_of: Mapping[str, int | None], now_ms: int) -> int | None:
-    """How far an answer that includes each region up to `as_of` is behind the oldest of them."""
+    """The lag of the region that is furthest behind in `as_of`; None if one is unknown."""
     times: Collection[Any] = as_of.values()
     return max(0, now_ms - min(times)) if times and None not in times else None
 
 
 def freshness_of(as_of: Mapping[str, int | None], now_ms: int) -> Freshness:
-    """The freshness of an answer that includes each region up to `as_of` (ms since 1970)."""
+    """The freshness of a response that includes each region up to `as_of` (ms since 1970)."""
     shown = {region: None if ms is None else rfc3339(ms) for region, ms in as_of.items()}
     return Freshness(shown, lag_ms_of(as_of, now_ms))
 
 
 class FreshnessCache:
-    """Caches the formatted times of answers while they do not change."""
+    """Caches the formatted times of responses while they do not change."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        self._made_for: tuple[int, object, object] = (-1, None, None)
-        self._made = Freshness({}, None)
+        self._stored_for: tuple[int, object, object] = (-1, None, None)
+        self._stored = Freshness({}, None)
         self._shown_for: Mapping[str, int | None] = {}
         self._shown: AsOf = {}
 
     def of(self, state: State) -> Freshness:
-        """The freshness of an answer that was made from this agent's newest state."""
+        """The freshness of a response that was made from this agent's newest state."""
         now_ms = self._now_ms()
-        made_ms, times, ring = self._made_for
-        if made_ms != now_ms or times is not state.times or ring is not state.ring:
+        stored_ms, times, ring = self._stored_for
+        if stored_ms != now_ms or times is not state.times or ring is not state.ring:
             as_of = state.as_of(now_ms)
-            self._made = freshness_of(as_of, now_ms)
-            self._made_for = (now_ms, state.times, state.ring)
-        return self._made
+            self._stored = freshness_of(as_of, now_ms)
+            self._stored_for = (now_ms, state.times, state.ring)
+        return self._stored
 
     def shown(self, as_of: Mapping[str, int | None]) -> Freshness:
-        """The freshness of an answer that was read from Redis."""
+        """The freshness of a response that was read from Redis."""
         if self._shown_for != as_of:
             self._shown_for, self._shown = as_of, freshness_of(as_of, 0).as_of
         return Freshness(self._shown, lag_ms_of(as_of, self._now_ms()))
 
 
-_FORM = re.compile(r"(?:([0-9]{1,2}):)?([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
+_POSITION = re.compile(r"(?:([0-9]{1,2}):)?([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
 
 
 class Position(NamedTuple):
@@ -113,17 +113,17 @@ class Position(NamedTuple):
 
 def is_position(text: str) -> bool:
     """Whether a text has the syntax of a write position."""
-    return all(map(_FORM.fullmatch, text.split(",")))
+    return all(map(_POSITION.fullmatch, text.split(",")))
 
 
 def parse_position(text: str, shards: int = 1) -> dict[int, Position]:
-    """The commits in a position that a write has answered, by shard; anything else is Malformed.
+    """The commits in a write's position, by shard; anything else is Malformed.
 
-    One commit of a ring without shards: INC-SEQ-LSN; else SHARD:INC-SEQ-LSN, separated by commas.
+    Without shards it is INC-SEQ-LSN. With shards it is a comma-separated list of SHARD:INC-SEQ-LSN.
     """
     positions = {}
     for part in text.split(",", shards):
-        match = _FORM.fullmatch(part)
+        match = _POSITION.fullmatch(part)
         numbers = [int(digits, 16) for digits in match.groups()[1:]] if match else []
         shard = int(match[1] or 0) if match else shards
         if not numbers or max(numbers) > INT64_MAX or shard >= shards:

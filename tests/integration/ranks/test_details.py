@@ -1,5 +1,6 @@
 """With `redis.details`, a hash beside each sorted set has the exact standing of its members."""
 
+import asyncio
 from random import Random
 
 import pytest
@@ -102,3 +103,26 @@ async def test_only_windows_that_need_details_have_them_and_they_expire(tmp_path
         assert await agent.redis.keys("*:details") == [f"{key}:details".encode()]
         assert abs(await agent.redis.ttl(f"{key}:details") - await agent.redis.ttl(key)) < 60
         assert await agent.redis.ttl(key) > 0
+
+
+async def test_a_large_read_in_flight_does_not_delay_a_small_one(tmp_path, server, monkeypatch):
+    async def held(source, steps, **options):
+        if steps[0].kind == "range":
+            in_flight.set()
+            await release.wait()
+        return await read(source, steps, **options)
+
+    async with rig(tmp_path / "eu", server.url, details=True) as agent, agent.projecting():
+        agent.define("b", rule="best")
+        _, at_ms, _ = score(agent, "ann", 5, None)
+        await agent.projected("b")
+        placed, read = agent.placed("b"), agent.ranks.sets.read
+        in_flight, release = asyncio.Event(), asyncio.Event()
+        monkeypatch.setattr(agent.ranks.sets, "read", held)
+        page = asyncio.ensure_future(agent.ranks.page(placed, 0, 1_000))
+        await in_flight.wait()
+        view = await agent.ranks.member(placed, "ann", 2)
+        assert (view.member.rank, view.reading.details) == (1, {b"ann": b"5:%d:" % at_ms})
+        assert not page.done()
+        release.set()
+        assert (await page).entries == view.entries

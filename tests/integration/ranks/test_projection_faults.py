@@ -420,14 +420,14 @@ async def test_an_acl_that_forbids_to_ask_for_time_and_memory_stops_no_ranks(
 async def test_only_the_first_command_waits_long_for_a_silent_server(
     server: EmbeddedValkey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "SILENT_S", 0.01)
+    monkeypatch.setattr(client_module, "AFTER_TIMEOUT_S", 0.01)
     client = RankClient(server.url, 0.5, 2)
     assert server.pid is not None
     os.kill(server.pid, signal.SIGSTOP)
     for _ in range(3):
         with pytest.raises(TimeoutError):
             await client.command("PING")
-        monkeypatch.setattr(client, "_timeout_s", 3_600.0)  # only SILENT_S can end the next one
+        monkeypatch.setattr(client, "_timeout_s", 3_600.0)  # only the short limit can expire
     os.kill(server.pid, signal.SIGCONT)
 
     async def answers() -> bool:
