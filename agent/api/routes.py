@@ -401,6 +401,7 @@ _FINALS = (
             "final_conflict",
             "feature_unsupported",
             "not_excludable",
+            "final_changed",
             *CLOSED_CODES,
         ),
     ),

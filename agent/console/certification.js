@@ -16,11 +16,12 @@ async function certify({ board, window }, options, query = {}) {
   return (await call("POST", path, options)).json();
 }
 
-async function loadPreview(view, options) {
-  let preview = await certify(view, options, { dry_run: true });
+// Repeats a request while the agent compares the standings.
+async function certifyCompared(view, options, query) {
+  let preview = await certify(view, options, query);
   while (preview.changes?.ready === false) {
     await new Promise((resolve) => { setTimeout(resolve, COMPARING_MS); });
-    preview = await certify(view, options, { dry_run: true, comparison: preview.changes.id });
+    preview = await certify(view, options, { ...query, comparison: preview.changes.id });
   }
   return preview;
 }
@@ -30,11 +31,16 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
   const [without, setWithout] = useState([]);
   const [currentRules, setCurrentRules] = useState(false);
   const options = { without, revise: isFinal, current_rules: currentRules };
-  const { data: preview, problem, reload } = usePolled(() => loadPreview(view, options), EVERY_MS, `${stamp} ${without} ${currentRules}`);
+  const { data: preview, problem, reload } = usePolled(() => certifyCompared(view, options, { dry_run: true }), EVERY_MS, `${stamp} ${without} ${currentRules}`);
   const agents = useRef([]); // stay visible while the next preview loads
   if (preview) agents.current = preview.agents;
   const start = useChange(async (reason) => {
-    await certify(view, { ...options, reason });
+    try {
+      await certifyCompared(view, { ...options, reason, expect: preview.changes?.outcome });
+    } catch (error) {
+      reload();
+      throw error;
+    }
     changed();
   });
   const reinstate = useChange(async (member) => {
@@ -81,7 +87,7 @@ const Result = ({ result }) => (result
 
 function Changes({ changes, noun, reinstate }) {
   if (!changes) return html`<p>The current rows are lost, so they cannot be compared.</p>`;
-  const { enters, leaves, changes: changed, members, kept_out: keptOut } = changes;
+  const { enters, leaves, changes: changed, members, erased, kept_out: keptOut } = changes;
   const columns = [
     [noun, (row) => html`<${PlayerLink} name=${row.member} />`, "name"],
     ["change", (row) => row.change],
@@ -93,7 +99,8 @@ function Changes({ changes, noun, reinstate }) {
       ${" "}${number(changed)} with a different result.</strong></p>
     ${members.length > 0 && html`<${Table} columns=${columns} rows=${members} keyOf=${(row) => row.member} stacks />`}
     <p class="note">A change of rank alone is not counted.
-      ${members.length < enters + leaves + changed && ` Only the best ${number(members.length)} are listed.`}</p>
+      ${erased > 0 && ` ${number(erased)} of those leaving ${erased > 1 ? "were" : "was"} erased.`}
+      ${members.length + erased < enters + leaves + changed && ` Only the best ${number(members.length)} are listed.`}</p>
     ${keptOut.length > 0 && html`<p>These ${noun}s stay out although their bans have expired:</p>
       <ul>${keptOut.map((member) => html`<li key=${member}><${PlayerLink} name=${member} />${" "}
         <${SmallButton} click=${() => reinstate(member)}>Reinstate<//></li>`)}</ul>`}`;

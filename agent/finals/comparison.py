@@ -15,14 +15,15 @@ from typing import Literal, NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards.finals.rewards import GroupPlace, GroupRanks
+from agent.boards.finals.rows import FinalRow
 from agent.finals.drafting import Listed
 from agent.store.lists.list_file import Paced
 
 SHOWN_MAX = 1_000
 
 Change: TypeAlias = Literal["enters", "leaves", "changes"]
-_Stored: TypeAlias = tuple[int, int, list[tuple[str, str, int]], dict[str, int] | None]
-"""A row's rank and score, its grouping, value and rank in each group, and its vacant seats."""
+_Stored: TypeAlias = tuple[FinalRow, list[int]]
+"""A row, and its rank in each of its groups."""
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(_Stored).decode
@@ -68,10 +69,14 @@ class Difference(NamedTuple):
 
 
 class Compared(NamedTuple):
-    """The number of differences of each kind, and the SHOWN_MAX with the best ranks."""
+    """The number of differences of each kind, and the SHOWN_MAX with the best ranks.
+
+    nameless: how many of those that leave are erased, and therefore not shown.
+    """
 
     counts: Counter[Change]
     shown: list[Difference]
+    nameless: int
 
 
 class _Side:
@@ -79,12 +84,14 @@ class _Side:
 
     def __init__(self, db: sqlite3.Connection, side: int, listed: Listed, pace: Paced) -> None:
         self._rewards, rows = listed
-        self._total, ranks = 0, GroupRanks()
+        self._total, self.nameless, ranks = 0, 0, GroupRanks()
         for row in rows:
             self._total += 1
-            groups = [(*group, ranks.add(group, row.rank)) for group in (row.groups or {}).items()]
-            if row.member is not None:
-                values = row.member, side, _pack((row.rank, row.score, groups, row.vacant_seats))
+            groups = [ranks.add(group, row.rank) for group in (row.groups or {}).items()]
+            if row.member is None:
+                self.nameless += 1
+            else:
+                values = row.member, side, _pack((row._replace(member=None, proof=b""), groups))
                 db.execute("INSERT INTO rows VALUES (?, ?, ?)", values)
             pace()
         self._sizes = ranks.sizes()
@@ -92,18 +99,18 @@ class _Side:
     def result(self, stored: bytes | None) -> Result | None:
         if stored is None:
             return None
-        rank, score, groups, vacant = _unpack(stored)
+        row, ranks = _unpack(stored)
         if (rewards := self._rewards) is None:
-            return Result(rank, score, None, {})
+            return Result(row.rank, row.score, None, {})
         places = {
-            name: rewards.place((name, value), its_rank, self._sizes[name, value], score, vacant)
-            for name, value, its_rank in groups
+            group[0]: rewards.place(group, rank, self._sizes[group], row)
+            for group, rank in zip((row.groups or {}).items(), ranks, strict=True)
         }
-        return Result(rank, score, rewards.band(rank, self._total) or None, places)
+        return Result(row.rank, row.score, rewards.band(row, self._total) or None, places)
 
 
 def compare(before: Listed, after: Listed, pace: Paced) -> Compared:
-    """Compare two lists. Erased members count in ranks and totals, but are not reported."""
+    """Compare two lists. Rows without a name are counted as leaving."""
     counts = Counter[Change]()
     with closing(sqlite3.connect("", isolation_level=None)) as db:
         db.execute("CREATE TABLE rows (member, side, row)")
@@ -120,4 +127,5 @@ def compare(before: Listed, after: Listed, pace: Paced) -> Compared:
                 pace()
 
         shown = heapq.nsmallest(SHOWN_MAX, differences(), key=lambda each: each.best_rank)
-    return Compared(counts, shown)
+    counts.update(["leaves"] * old.nameless)
+    return Compared(counts, shown, old.nameless)

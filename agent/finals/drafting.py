@@ -2,6 +2,7 @@
 
 A revision takes scores, plain groups and bans from the live window, and everything else from the
 version that it replaces: tie-breaks, bands, groupings, league rules, seats and vacant seats.
+For bands, removed members rank last: no total falls below that of the replaced version.
 The result must depend only on what the digest covers, or the agents would never agree on a hash.
 """
 
@@ -20,7 +21,7 @@ import msgspec
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import order_of, rewards_in
-from agent.boards.finals.rewards import Group, Rewards
+from agent.boards.finals.rewards import OVERALL, Group, Rewards
 from agent.boards.finals.rows import (
     NO_SCORE_MS,
     FinalRow,
@@ -33,7 +34,7 @@ from agent.boards.finals.rows import (
 )
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.steps import CopyStandings
-from agent.replica.features import SEATS
+from agent.replica.features import BAND_TOTALS, SEATS
 from agent.replica.state import State
 from agent.store.lists.list_file import ListReader, Paced
 
@@ -50,6 +51,7 @@ class Draft(NamedTuple):
     hides: whether a member is left out.
     key: for the salts of the rows.
     base: the list that it replaces; None for the first version, or if that list is lost.
+    keeps_totals: whether every agent can read `band_totals`.
     """
 
     placed: BoardWindow
@@ -57,6 +59,7 @@ class Draft(NamedTuple):
     key: bytes
     base: ListReader | None
     current_rules: bool
+    keeps_totals: bool = True
 
     @property
     def order(self) -> Order:
@@ -70,7 +73,8 @@ def draft_of(
 ) -> Draft:
     """A draft with the bans and the key of a state."""
     hides = partial(state.bans.hides, scope=placed.scope)
-    return Draft(placed, hides, state.erased.key or b"", base, current_rules)
+    keeps_totals = not state.ring.agents_lacking(BAND_TOTALS)
+    return Draft(placed, hides, state.erased.key or b"", base, current_rules, keeps_totals)
 
 
 def merged_list(
@@ -126,14 +130,52 @@ def _rows(
             members = _Revision(db, draft, rewards, vacant).regrouped(draft.base, members, pace)
         elif draft.base is not None:
             members = ((*each[:4], None) for each in members)
-        encoding = ScoreEncoding(*draft.order)
-        # In a league, the first row needs the vacant seats, which the last member can change.
-        if rewards.leagues or draft.order != order_of(placed.encoding):
+        encoding, totals = ScoreEncoding(*draft.order), _BandTotals(draft, rewards, pace)
+        members = totals.counted(members) if totals.before else members
+        # The first row needs the vacant seats and the totals, which the last member can change.
+        if rewards.leagues or totals.before or draft.order != order_of(placed.encoding):
             members = _sorted(db, members, encoding, pace)
         for row in ranked_rows(members, placed.space, draft.key, shared=encoding.ties == "shared"):
             seats = rewards.seats_in(row.groups) if vacant else ()
             counts = {seat[0]: vacant[seat] for seat in seats if vacant[seat]}
-            yield row._replace(vacant_seats=counts) if counts else row
+            kept = totals.of(row) if totals.before else None
+            yield (
+                row._replace(vacant_seats=counts or None, band_totals=kept)
+                if counts or kept
+                else row
+            )
+
+
+class _BandTotals:
+    """Finds the totals of the replaced list that a revision's rows no longer reach."""
+
+    def __init__(self, draft: Draft, rewards: Rewards, pace: Paced) -> None:
+        self._names, self._now = rewards.sized_bands(), Counter[Group]()
+        self.before = Counter[Group]()
+        if draft.base is None or not draft.keeps_totals or not self._names:
+            return
+        sizes = Counter[Group]()
+        for row in draft.base.rows():
+            for group in self._groups(row.groups):
+                sizes[group] = (row.band_totals or {}).get(group[0], sizes[group] + 1)
+            pace()
+        for (name, value), size in sizes.items():
+            league = rewards.league(name)
+            self.before[name, league.table_of(value) if league else value] += size
+
+    def _groups(self, groups: dict[str, str] | None) -> list[Group]:
+        return [each for each in ((OVERALL, ""), *(groups or {}).items()) if each[0] in self._names]
+
+    def counted(self, members: Iterable[Ranked]) -> Iterator[Ranked]:
+        """Count the revision's members as they pass."""
+        for each in members:
+            self._now.update(self._groups(_unpack(each[4]) if each[4] else None))
+            yield each
+
+    def of(self, row: FinalRow) -> dict[str, int] | None:
+        """A row's `band_totals`, once all members were counted."""
+        shrunk = (each for each in self._groups(row.groups) if self._now[each] < self.before[each])
+        return {group[0]: self.before[group] for group in shrunk} or None
 
 
 def _sorted(

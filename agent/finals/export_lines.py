@@ -17,7 +17,7 @@ from typing import Literal, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.finals.rewards import GroupPlace, Rewards, group_of
+from agent.boards.finals.rewards import OVERALL, GroupPlace, Rewards, group_of
 from agent.boards.finals.rows import FinalRow
 from agent.boards.score_format import ScoreFormat
 from agent.entry import Score
@@ -74,7 +74,8 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `member` is null once it was erased: then `member_digest` stands in the place of the salt.
     `shard` and `shard_rank` are there on a ring with shards: the digest is that of this rank.
     `score` is the stored integer. With decimals or columns, `value` is the score that it encodes.
-    The digest covers `group` and `vacant_seats` in `groups`; a verifier recomputes the rest.
+    `band_total` is as in `groups`, for the overall band. The digest covers both, and `group` and
+    `vacant_seats` in `groups`; a verifier recomputes the rest.
     `rank_uncertain` is as in a page of the standings, and is not signed.
     """
 
@@ -92,6 +93,7 @@ class RowLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     band: str | UnsetType | None = UNSET
     groups: dict[str, GroupPlace] | UnsetType = UNSET
     rank_uncertain: bool | UnsetType = UNSET
+    band_total: int | UnsetType = UNSET
 
 
 class EndLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -140,6 +142,7 @@ def line_of_row(
         value=value_of(row.score, score_format),
         band=band,
         groups=groups,
+        band_total=(row.band_totals or {}).get(OVERALL, UNSET),
     )
 
 
@@ -162,12 +165,6 @@ def read_line(kind: type[Line], line: bytes) -> Line:
     return fields
 
 
-def vacant_seats_in(line: RowLine) -> dict[str, int] | None:
-    """The `vacant_seats` of a line's row."""
-    places = (line.groups or {}).items()
-    return {name: place.vacant_seats for name, place in places if place.vacant_seats} or None
-
-
 def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
     """A line with the row behind it, which is to have this number.
 
@@ -186,7 +183,13 @@ def read_row(line: bytes, number: int) -> tuple[RowLine, FinalRow]:
     if list(groups) != list(fields.groups or {}):
         raise ValueError("a group does not belong to its grouping")
     row = FinalRow(rank, fields.score, fields.reached_ms, name, bytes.fromhex(proof))
-    row = row._replace(groups=groups or None, vacant_seats=vacant_seats_in(fields))
+    places = (fields.groups or {}).items()
+    vacant = {name: place.vacant_seats for name, place in places if place.vacant_seats}
+    totals = {OVERALL: fields.band_total} if fields.band_total is not UNSET else {}
+    totals |= {name: place.band_total for name, place in places if place.band_total}
+    row = row._replace(
+        groups=groups or None, vacant_seats=vacant or None, band_totals=totals or None
+    )
     if row.digest.hex() != fields.digest:
         raise ValueError("the digest does not match the row")
     return fields, row

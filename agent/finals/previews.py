@@ -14,7 +14,7 @@ from typing import NamedTuple
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final
-from agent.boards.finals.rows import Ranked
+from agent.boards.finals.rows import FinalHash, FinalRow, Ranked
 from agent.boards.leagues import leagues_of
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals.comparison import SHOWN_MAX, Compared, compare
@@ -31,14 +31,19 @@ from agent.store.lists.list_file import Held, Paced
 WAIT_S = 3.0  # below the timeout of calls between shards
 KEPT_S = 60.0  # without a request
 PREVIEWS_MAX = 4
+OUTCOME_BYTES = 8
 SEATING_S = 900.0  # enough to search a large window twice
 
 
 class Previewed(NamedTuple):
-    """The differences, and the best members with a score whom an expired ban keeps out."""
+    """The differences, and the best members with a score whom an expired ban keeps out.
+
+    outcome: a digest of both lists, which is equal in every region that has the same data.
+    """
 
     compared: Compared
     kept_out: list[bytes]
+    outcome: str
 
 
 def previewed(
@@ -55,9 +60,16 @@ def previewed(
             kept_out.append(member)
         return member in expired
 
-    before = draft.base.summary.header.rewards, draft.base.rows()
-    after = drafted(draft._replace(hides=hides), shards, pace)
-    return Previewed(compare(before, after, pace), kept_out)
+    def hashed(rows: Iterable[FinalRow]) -> Iterator[FinalRow]:
+        for row in rows:
+            outcome.add(row)
+            yield row
+
+    rewards, rows = drafted(draft._replace(hides=hides), shards, pace)
+    outcome = FinalHash(draft.placed.space, rewards)
+    before = draft.base.summary.header.rewards, hashed(draft.base.rows())
+    compared = compare(before, (rewards, hashed(rows)), pace)
+    return Previewed(compared, kept_out, outcome.digest()[:OUTCOME_BYTES].hex())
 
 
 @dataclass(slots=True)

@@ -31,6 +31,7 @@ DISQUALIFY = "disqualify"  # bans whose scope is one window
 SEASON_ENDS = "ends"  # a changed `end` of a repeating season
 LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the certified rules
+BAND_TOTALS = "band_totals"  # in the rows of a revision
 
 FEATURES = frozenset(
     {
@@ -58,5 +59,6 @@ FEATURES = frozenset(
         SEASON_ENDS,
         LEAGUES,
         SEATS,
+        BAND_TOTALS,
     }
 )

@@ -13,6 +13,10 @@ generation and window ID. The TypeScript client uses the same format.
 A member's key always describes what the caller has done, apart from the one pending result. To keep
 that true, a result is stored as pending, then yielded, then stored in the member's key; and a run
 finishes the pending result before it compares any version.
+
+After a restore, another list can reuse a version number. The window's key therefore also has the
+newest list's hash and time, and a `shift` that is added to the versions in members' keys, so that
+those always rise.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from tallyring.finals import Final, FinalEntry, FinalResult, Finals
 
 Row: TypeAlias = Mapping[str, Any]
 _UNSEEN = (-1, None)  # the version and row of a member without a key
+_HASH_DIGITS = 16
 
 
 class KeyValueStore(Protocol):
@@ -75,12 +80,12 @@ async def consume(
     """Yield the results up to the end of the feed, and the store calls between them."""
     yield (pending := StoreCall(f"{name}/pending/{board or ''}"))
     if interrupted := pending.loaded():
-        item, member, row, previous = interrupted
+        item, member, row, previous, shift = (*interrupted, 0)[:5]
         final = answer(Final, item)
         yield (last := StoreCall(f"{name}/member/{_where(final)}/{member}"))
-        if last.loaded(_UNSEEN)[0] < final.version:
-            yield _result(final, member, row, previous)
-            yield StoreCall(last.key, (final.version, row))
+        if last.loaded(_UNSEEN)[0] < final.version + shift:
+            yield _result(final, member, row, previous, shift)
+            yield StoreCall(last.key, (final.version + shift, row))
         yield StoreCall(pending.key, False)
 
     yield (stored := StoreCall(f"{name}/cursor/{board or ''}"))
@@ -98,13 +103,16 @@ def _where(final: Final) -> str:
     return f"{final.board}/{final.generation}/{final.window}"
 
 
-def _result(final: Final, member: str, row: Row | None, previous: Row | None) -> FinalResult:
+def _result(
+    final: Final, member: str, row: Row | None, previous: Row | None, shift: int
+) -> FinalResult:
+    version = f"{final.version}+{shift}" if shift else final.version
     return FinalResult(
         final=final,
         member=member,
         row=answer(FinalEntry, row) if row else None,
         previous=answer(FinalEntry, previous) if previous else None,
-        key=f"{_where(final)}/{final.version}/{member}",
+        key=f"{_where(final)}/{version}/{member}",
     )
 
 
@@ -114,9 +122,16 @@ async def _version(
     where, version = _where(final), final.version
     yield (stored := StoreCall(f"{name}/window/{where}"))
     window = stored.loaded({"first": version, "newest": version, "done": -1, "pages": 0})
-    if version < window["newest"] or version == window["done"]:
+    hash_, at_ms = final.hash[:_HASH_DIGITS], round(final.certified_at.timestamp() * 1000)
+    behind, shift = window["newest"] - version, window.get("shift", 0)
+    # A lagging region also lists a lower version, but one that was certified earlier.
+    is_reused = behind == 0 or (behind > 0 and at_ms > window.get("at", at_ms))
+    if is_reused and window.get("hash", hash_) != hash_:
+        shift += behind + 1
+        window |= {"first": -1, "done": -1, "shift": shift}
+    elif behind > 0 or version == window["done"]:
         return
-    window["newest"] = version
+    window |= {"newest": version, "hash": hash_, "at": at_ms}
     yield (roster := StoreCall(f"{name}/roster/{where}/0"))
     if window["pages"] and roster.result is None:
         yield StoreCall(stored.key, {**window, "done": version})
@@ -137,10 +152,11 @@ async def _version(
             yield StoreCall(stored.key, window)
         for member, row in rows.items():
             last_version, previous = lasts[member].loaded(_UNSEEN)
-            if last_version < version and (row or previous):
-                yield StoreCall(pending_key, (item, member, row, previous))
-                yield _result(final, member, row, previous)
-                yield StoreCall(lasts[member].key, (version, row))
+            if last_version < version + shift and (row or previous):
+                pending = item, member, row, previous
+                yield StoreCall(pending_key, (*pending, shift) if shift else pending)
+                yield _result(final, member, row, previous, shift)
+                yield StoreCall(lasts[member].key, (version + shift, row))
         yield StoreCall(pending_key, False)
 
     async for page in pages:

@@ -16,6 +16,7 @@ class GroupPlace:
     """A member's certified place in one group. `group` is NAME:VALUE, such as `country:DE`.
 
     vacant_seats: the members of its division that have no row. They count as having finished last.
+    band_total: the total from which `band` is taken, if a revision has shrunk the group.
     """
 
     group: str
@@ -25,6 +26,7 @@ class GroupPlace:
     tier: str | None = None
     move: Move | None = None
     vacant_seats: int = 0
+    band_total: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +193,8 @@ class RevisionChanges:
 
     members: those with the best ranks, up to `shown_max`.
     kept_out: members that stay out because their ban merely expired.
+    erased: how many of those that leave are erased, and therefore not in `members`.
+    outcome: pass it to `revise` as `expect`.
     """
 
     enters: int
@@ -199,6 +203,8 @@ class RevisionChanges:
     members: Sequence[RevisedMember]
     kept_out: Sequence[str]
     shown_max: int
+    erased: int = 0
+    outcome: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

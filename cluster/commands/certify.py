@@ -28,6 +28,9 @@ from cluster.commands.terminal import Table, safe, say, show_table
     is_flag=True,
     help="Revise with the board's present ties, bands and groupings.",
 )
+@click.option(
+    "--expect", metavar="OUTCOME", help="Revise only if a dry run still has this outcome."
+)
 @click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @api_options
 def certify(  # noqa: PLR0913 -- one per option
@@ -40,6 +43,7 @@ def certify(  # noqa: PLR0913 -- one per option
     reason: str,
     revise: bool,
     current_rules: bool,
+    expect: str | None,
     dry_run: bool,
 ) -> None:
     """Revise a closed WINDOW of BOARD, or certify it without unreachable agents.
@@ -50,6 +54,8 @@ def certify(  # noqa: PLR0913 -- one per option
     """
     if current_rules and not revise:
         raise click.UsageError("--current-rules requires --revise")
+    if expect is not None and not revise:
+        raise click.UsageError("--expect requires --revise")
     if every:
         if window is not None or revise:
             raise click.UsageError("--all cannot be combined with WINDOW or --revise")
@@ -62,10 +68,12 @@ def certify(  # noqa: PLR0913 -- one per option
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
     body = {"without": list(without), "reason": reason, "revise": revise}
     body |= {"current_rules": True} if current_rules else {}  # older agents reject the field
-    answer = api.send("POST", path, body, {"dry_run": "true"} if dry_run else {})
+    body |= {} if expect is None else {"expect": expect}
+    query = {"dry_run": "true"} if dry_run else {}
+    answer = api.send("POST", path, body, query)
     while (changes := answer.get("changes")) and not changes["ready"]:
         click.echo("comparing the standings ...", err=True)
-        answer = api.send("POST", path, body, {"dry_run": "true", "comparison": changes["id"]})
+        answer = api.send("POST", path, body, {**query, "comparison": changes["id"]})
     if api.as_json:
         api.show(answer, str)
     else:
@@ -93,6 +101,8 @@ def _show_changes(changes: dict[str, Any]) -> None:
             after = f"banned until {row['banned_until']}" if "banned_until" in row else ""
             after = after or _result(row["after"])
             table.add_row(safe(row["member"]), row["change"], _result(row["before"]), after)
+        if changes.get("erased"):
+            table.add_row(f"({changes['erased']} erased)", "leaves", "", "")
         show_table(table)
     else:
         say("no member would enter, leave or change")
@@ -145,6 +155,8 @@ def _agents(answer: dict[str, Any]) -> Table:
 def _end(answer: dict[str, Any]) -> str:
     if answer.get("refuses") is not None:
         return f"The request would be rejected: {safe(answer['refuses'])}. Nothing was changed."
+    if outcome := (answer.get("changes") or {}).get("outcome"):
+        return f"Nothing was changed. To revise exactly as shown, pass --expect {outcome}"
     if answer["dry_run"]:
         return "Nothing was changed."
     where = f"{answer['board']} {answer['window']}"

@@ -79,7 +79,7 @@ def verify(path: Path) -> Verified:
             try:
                 fields, row = read_row(line, number)
                 hashes.add(fields, row)
-                places.add(fields)
+                places.add(fields, row)
                 uncertain_ranks += fields.rank_uncertain is True
             except ValueError as error:
                 raise ExportError(

@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from agent.boards.finals.rewards import Group, GroupPlace, GroupRanks, Rewards, group_of
-from agent.finals.export_lines import HeaderLine, RowLine, vacant_seats_in
+from agent.boards.finals.rows import FinalRow
+from agent.finals.export_lines import HeaderLine, RowLine
 
 
 class Places:
@@ -17,10 +18,11 @@ class Places:
         self._ranks = GroupRanks()
         self._totals: dict[Group, int] = {}
 
-    def add(self, line: RowLine) -> None:
+    def add(self, line: RowLine, row: FinalRow) -> None:
         """Add the next row; ValueError if a derived field is wrong, missing or superfluous."""
         rewards, is_whole = self._rewards, self._header.shard is UNSET
-        if line.band != (rewards.band(line.rank, self._header.members) if is_whole else UNSET):
+        row = row._replace(rank=line.rank)  # instead of its rank in a shard
+        if line.band != (rewards.band(row, self._header.members) if is_whole else UNSET):
             raise ValueError("the band does not match the rank")
         if (line.groups is not UNSET) != bool(rewards.groups or line.groups):
             raise ValueError("the field `groups` does not match the header")
@@ -31,13 +33,7 @@ class Places:
             expected = GroupPlace(place.group)  # an old export of one shard has no group ranks
             if is_whole:
                 total = self._totals.setdefault(group, place.total or 0)
-                expected = rewards.place(
-                    group,
-                    self._ranks.add(group, line.rank),
-                    total,
-                    line.score,
-                    vacant_seats_in(line),
-                )
+                expected = rewards.place(group, self._ranks.add(group, line.rank), total, row)
             if place != expected:
                 raise ValueError(f"the rank, total, band or move in {place.group!r} is wrong")
 

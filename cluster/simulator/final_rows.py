@@ -21,9 +21,10 @@ from cluster.simulator.agent import SimulatedAgent
 def hash_of(space: bytes, rows: list[FinalRow], rewards: Mapping[str, Any] | None = None) -> bytes:
     """The hash of a final's rows, written down once more."""
     digests = [] if rewards is None else [sha256(msgpack.packb(rewards)).digest()]
-    for rank, score, reached_ms, member, proof, groups, _, vacant in rows:
+    for rank, score, reached_ms, member, proof, groups, _, vacant, totals in rows:
         digest = proof if member is None else sha256(proof + member).digest()
-        fields = [rank, score, reached_ms, digest, *filter(None, (groups, vacant))]
+        extra = [groups or {}, vacant or {}, totals] if totals else filter(None, (groups, vacant))
+        fields = [rank, score, reached_ms, digest, *extra]
         digests.append(sha256(msgpack.packb(fields)).digest())
     return sha256(b"tallyring final 1" + space + b"".join(digests)).digest()
 

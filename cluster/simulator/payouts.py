@@ -22,7 +22,7 @@ from agent.finals.steps import CopyStandings
 from agent.store.lists.feed import FeedEntry, append, feed_id, is_listed
 from agent.store.lists.marks import certified_versions, final_in
 from agent.store.schema import DERIVED
-from cluster.expected_rewards import expected_rewards
+from cluster.expected_rewards import band_totals, expected_rewards
 from cluster.simulator import lists, plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import ReadFeed
@@ -41,6 +41,7 @@ class Payouts:
         self._received: defaultdict[str | None, set[Version]] = defaultdict(set)
         self._ids: dict[Version, bytes] = {}
         self._definitions: dict[tuple[bytes, bytes], dict[str, Any]] = {}  # by list
+        self._totals: dict[tuple[bytes, bytes], dict[str, int]] = {}
         self._expected: dict[tuple[bytes, bytes], list[dict[str, Any]]] = {}
 
     def copied(self, copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
@@ -53,11 +54,14 @@ class Payouts:
             )
             definition = certified
         self._definitions[space, hash_] = definition
+        replaced = self._totals[space, copy.base.hash] if copy.base else {}
+        totals = band_totals(definition, [row.groups or {} for row in rows], replaced)
+        self._totals[space, hash_] = totals
         if not definition.get("bands"):
             return
         ranks = {str(number): row.rank for number, row in enumerate(rows)}
         groups = {str(number): row.groups or {} for number, row in enumerate(rows)}
-        expected = expected_rewards(definition, ranks, groups)
+        expected = expected_rewards(definition, ranks, groups, totals)
         self._expected[space, hash_] = [*expected.values()]
 
     def read(self, agent: SimulatedAgent, event: ReadFeed) -> list[str]:
@@ -153,7 +157,7 @@ def _rewards_of(database: bytes) -> list[dict[str, Any]]:
     with lists.opened(database) as reader:
         return [
             {
-                "band": rewards.band(row.rank, len(rows)),
+                "band": rewards.band(row, len(rows)),
                 "groups": msgspec.to_builtins(reader.places(row, rewards)),
             }
             for row in rows

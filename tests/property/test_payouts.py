@@ -9,6 +9,7 @@ import random
 import subprocess
 from collections import Counter
 from contextlib import ExitStack
+from hashlib import sha256
 from itertools import count
 
 import pytest
@@ -113,7 +114,7 @@ def feed_of(prizes, listed, banned=()):
             "window": window,
             "version": version,
             "id": f"{window}/{version}",
-            "hash": "",
+            "hash": sha256(str(prizes[window, version]).encode()).hexdigest(),
             "mode": "unanimous",
             "members": len(rows),
             "certified_at": "2026-11-30T12:00:00.000Z",
@@ -216,3 +217,22 @@ async def test_revision_after_a_clean_up_is_reported_once_and_not_paid(run):
         state = await run(state, feed_of(prizes, [*prizes]))
         assert state["outcome"] == outcome
     assert balances(state) == {("day:1", "ann"): 100, ("day:2", "bob"): 20}
+
+
+@pytest.mark.parametrize("paid", [1, 2])
+async def test_version_number_reused_after_a_restore_is_paid_as_a_revision(run, paid):
+    lost = {("day:1", version): {"ann": 100 + version, "cy": 5} for version in range(paid + 1)}
+    state = await run(EMPTY, feed_of(lost, [*lost]))
+    prizes = {("day:1", 0): lost["day:1", 0], ("day:1", 1): {"bob": 100, "cy": 20}}
+    restored = feed_of(prizes, [*prizes])
+    restored[1]["final"]["certified_at"] = "2026-12-01T12:00:00.000Z"
+    restored[1]["cursor"] = "another mark"
+    prizes["day:1", 2] = {"cy": 100}
+    for steps in count():
+        stopped = await run(state, restored, steps)
+        resumed = await run(stopped, restored)
+        assert balances(resumed) == {("day:1", "bob"): 100, ("day:1", "cy"): 20}
+        later = [*restored, {**feed_of(prizes, [*prizes])[2], "cursor": "a third mark"}]
+        assert balances(await run(stopped, later)) == {("day:1", "cy"): 100}
+        if stopped["outcome"] == "finished":
+            break

@@ -12,6 +12,7 @@ from agent.boards.definition import Definition, check, to_body
 from agent.boards.erasures import seat_pseudonym
 from agent.boards.finals.protocol import rewards_in
 from agent.boards.finals.rewards import Rewards
+from agent.boards.finals.rows import FinalRow
 from agent.boards.leagues import leagues_of
 from agent.crdt import tier
 from agent.entry import Entry
@@ -95,7 +96,8 @@ def test_agent_and_direct_reader_move_members_like_the_oracle(low, shared):
         moves = expected_moves(league, rows, shared=shared, low=low)
         for at, score in enumerate(scores):
             rank = 1 + (scores.index(score) if shared else at)
-            place = rewards.place(("league", division), rank, total, score, {"league": vacant})
+            row = FinalRow(rank, score, None, b"", b"", vacant_seats={"league": vacant})
+            place = rewards.place(("league", division), rank, total, row)
             entry = RankedEntry(rank=rank, member="m", score=score / 10)
             direct = in_league(entry, published, place.group, total, total + vacant)
             band = "champion" if (name, rank) == ("gold", 1) else None

@@ -563,6 +563,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     *,
     is_sharded: bool = False,
     base: tuple[bytes, bool] | None = None,
+    keeps_totals: bool = False,
 ) -> bytes:
     """The 32-byte digest of everything that a list depends on.
 
@@ -573,6 +574,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         total: the sum of the standings' digests (rows.py).
         is_sharded: the same rows then have another hash than before the first split.
         base: of a revision, the hash of the list that it replaces, and its `current_rules`.
+        keeps_totals: whether a revision may have `band_totals`.
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
@@ -581,7 +583,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     if is_sharded:
         fields.append(True)
     if base is not None:
-        fields.append(base)
+        fields.append((*base, True) if keeps_totals else base)
     elif hidden and rewards is not None and rewards.leagues:
         fields.append(())  # older versions record no vacant seats, and must not agree
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()

@@ -9,9 +9,10 @@ removed from a row without changing the hash, and anyone who has the rows can ch
     hash              sha256("tallyring final 1" + space + all rows' digests)
 
 On a board with bands or groups, `sha256(Rewards.packed())` precedes the rows' digests, and a row
-with groups adds the map of its groups as a fifth element, and any `vacant_seats` as a sixth. A list
-that was certified on a sharded ring has *parts*, each hashed like that, and its hash is
-`hash_of_shards` over them. It has a single part, unless it was converted from per-shard standings.
+with groups adds the map of its groups as a fifth element, and any `vacant_seats` as a sixth. With
+`band_totals`, the seventh, both are present even if empty. A list that was certified on a sharded
+ring has *parts*, each hashed like that, and its hash is `hash_of_shards` over them. It has a single
+part, unless it was converted from per-shard standings.
 
 A chunk is a list of rows. The first one is a map that also holds the `ListHeader`, unless that is
 empty.
@@ -94,6 +95,7 @@ class FinalRow(NamedTuple):
     groups: its value in each grouping, sorted by name; None if it has none. An erasure keeps them.
     part: only in a converted list, whose hash covers the rank in the part instead of `rank`.
     vacant_seats: by league, how many members of its division have no row; None if there are none.
+    band_totals: by grouping or OVERALL, the total for bands where a revision has fewer rows.
     """
 
     rank: int
@@ -104,6 +106,7 @@ class FinalRow(NamedTuple):
     groups: dict[str, str] | None = None
     part: PartPlace | None = None
     vacant_seats: dict[str, int] | None = None
+    band_totals: dict[str, int] | None = None
 
     @property
     def member_digest(self) -> bytes:
@@ -115,7 +118,9 @@ class FinalRow(NamedTuple):
         """The digest of the row."""
         rank = self.rank if self.part is None else self.part.rank
         fields: list[object] = [rank, self.score, self.reached_ms, self.member_digest]
-        if self.groups:
+        if self.band_totals:
+            fields += self.groups or {}, self.vacant_seats or {}, self.band_totals
+        elif self.groups:
             fields += (self.groups, self.vacant_seats) if self.vacant_seats else (self.groups,)
         return sha256(_pack(fields)).digest()
 
@@ -232,7 +237,10 @@ def pack_chunk(rows: Iterable[FinalRow], header: ListHeader = NO_HEADER) -> byte
     """The bytes under which rows are stored and sent. Only the first chunk takes a header."""
     # Older versions read only the elements that they know.
     content: object = [
-        row[: 8 if row.vacant_seats else 7 if row.part else 6 if row.groups else 5] for row in rows
+        row
+        if row.band_totals
+        else row[: 8 if row.vacant_seats else 7 if row.part else 6 if row.groups else 5]
+        for row in rows
     ]
     if header != NO_HEADER:
         content = {**header._asdict(), "rows": content}

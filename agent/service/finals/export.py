@@ -145,7 +145,7 @@ async def read_export_chunk(context: Context, request: ExportFinal) -> ExportChu
 
 def _row_line(reader: ListReader, number: int, certificate: Certificate) -> RowLine:
     row, (rewards, parts, _) = reader.row(number), reader.summary.header
-    band = UNSET if rewards is None else rewards.band(row.rank, certificate.members)
+    band = UNSET if rewards is None else rewards.band(row, certificate.members)
     places = reader.places(row, rewards) if rewards is not None and rewards.groups else UNSET
     line = line_of_row(row, number, certificate.score_format, band, places)
     if not parts:

@@ -81,7 +81,7 @@ async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
     """List certified and revised final standings as a resumable feed.
 
     A cursor never skips an item. In another region or after a restore it may repeat some, so
-    deduplicate by `id`. A token that is restricted to some boards must set `board`.
+    deduplicate by `id` and `hash`. A token that is restricted to some boards must set `board`.
     """
     services, board = context.services, request.board
     if board is None:
@@ -120,7 +120,8 @@ def _unlisted(spaces: list[bytes] | None, snapshot: SqliteSnapshot) -> list[Feed
         if not is_listed(snapshot.connection, id_ := feed_id(space, version)):
             item = _item(snapshot, space, final_in(snapshot, space), version)
             if item is not None:
-                entries.append(FeedEntry(id_, item.board, msgspec.msgpack.encode(item)))
+                body = msgspec.msgpack.encode(item)
+                entries.append(FeedEntry(id_, item.board, body, bytes.fromhex(item.hash)))
     return entries
 
 

@@ -168,7 +168,7 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
         total=total,
         score=certificate.score_format.show(row.score),
         reached_at=time_text(row.reached_ms),
-        band=(rewards and rewards.band(row.rank, total)) or None,
+        band=(rewards and rewards.band(row, total)) or None,
         groups=places if rewards is not None and rewards.groups else UNSET,
         banned=services.queue.state.bans.hides(member, requested.scope) or UNSET,
         rank_uncertain=(row.part is not None and row.part.is_uncertain) or UNSET,

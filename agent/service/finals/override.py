@@ -17,11 +17,12 @@ from agent.boards.finals.protocol import certifiable, order_of, rewards_in
 from agent.boards.finals.rows import ListHeader
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
-from agent.errors import Conflict, NotFound, OutOfRange, Refused, Unavailable
+from agent.errors import Changed, Conflict, NotFound, OutOfRange, Refused, Unavailable
 from agent.finals.parts import Part, outdated_agents, stranded
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
+from agent.replica.features import BAND_TOTALS
 from agent.replica.final_marks import OverrideFinal
 from agent.retention.due import has_expired
 from agent.service.answers import answer_from, time_text
@@ -93,12 +94,15 @@ class OverrideRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The regions or agents to exclude, and why. Set `revise` to replace a certified version.
 
     current_rules: revise with the board's present ties, bands and groupings.
+    expect: the `changes.outcome` of a dry run. The revision is rejected with `final_changed` if a
+        dry run differs now. While that is being checked, the response is an unfinished dry run.
     """
 
     without: Annotated[list[str], msgspec.Meta(max_length=WITHOUT_MAX)] = []
     reason: str = ""
     revise: bool = False
     current_rules: bool = False
+    expect: Annotated[str, msgspec.Meta(max_length=64)] | None = None
 
 
 class CertifyWindow(FinalRequest):
@@ -135,21 +139,67 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     answer.says += _rule_notes(requested, current, override)
     try:
         _check(services, requested, others, override.without, regions, options)
+        _check_bands(services, requested, current, options)
     except Refused as refused:
         if not dry_run:
             raise
         answer.refuses = refused.detail if not refused.hint else f"{refused.detail}; {refused.hint}"
         return answer
-    if dry_run:
-        answer.refuses = None
-        if final.in_force is not None:
-            answer.changes = current and await revision_changes(
-                services, requested, request.comparison, current_rules=options.current_rules
-            )
-            answer.says += _ban_notes(answer.changes) if answer.changes else ()
-    else:
-        await services.queue.submit(override)
+    changes = None
+    if current is not None and (dry_run or options.expect is not None):
+        changes = await revision_changes(
+            services, requested, request.comparison, current_rules=options.current_rules
+        )
+        answer.says += [
+            *_ban_notes(changes),
+            *_tier_notes(requested, current, changes, current_rules=options.current_rules),
+        ]
+    if dry_run or (changes is not None and not changes.ready):
+        answer.dry_run, answer.refuses = True, None
+        answer.changes = UNSET if final.in_force is None else changes
+        return answer
+    if options.expect not in (None, changes and changes.outcome):
+        raise Changed(
+            "final_changed",
+            f"expect: the revision of {requested.window} has changed since its dry run",
+            hint="review a new dry run",
+        )
+    await services.queue.submit(override)
     return answer
+
+
+def _check_bands(
+    services: Services,
+    requested: RequestedFinal,
+    current: ListHeader | None,
+    options: OverrideRequest,
+) -> None:
+    """Reject a revision in which an older agent would take bands from a smaller total."""
+    if current is not None and requested.placed is not None:
+        present = rewards_in(requested.placed.definition)
+        rewards = present if options.current_rules else current.rewards
+        if rewards is not None and rewards.sized_bands():
+            services.queue.state.ring.require(BAND_TOTALS)
+
+
+def _tier_notes(
+    requested: RequestedFinal, current: ListHeader, changes: RevisionChanges, *, current_rules: bool
+) -> Iterator[str]:
+    """Name the tiers that a revision assigns although the board has renamed or removed them."""
+    present = requested.placed and rewards_in(requested.placed.definition)
+    for name, league in ((current.rewards and current.rewards.leagues) or {}).items():
+        now = present.league(name) if present else None
+        rules = now if current_rules else league
+        if now is None or rules is None:
+            continue
+        places = (each.after.groups.get(name) for each in changes.members if each.after)
+        tiers = {rules.after(each.tier, each.move or None) for each in places if each and each.tier}
+        for lost in sorted(tier for tier in tiers if now.tier(tier) is None):
+            yield (
+                f"league {name!r} no longer has the tier {lost!r}, so the members that this"
+                f" revision puts there play in {now.tiers[0].name!r}; move them with 'tallyring"
+                " tier set', or see whether `current_rules` does"
+            )
 
 
 def _rule_notes(

@@ -44,6 +44,8 @@ class RevisionChanges(msgspec.Struct):
     enters, leaves, changes: the number of members with each kind of change.
     members: those with the best ranks, up to `shown_max`. A change of rank alone is not listed.
     kept_out: members that stay out because their ban merely expired, up to `shown_max`.
+    erased: how many of those that leave are erased, and therefore not in `members`.
+    outcome: pass it as `expect` to start the revision only if its dry run is still the same.
     """
 
     id: str
@@ -54,6 +56,8 @@ class RevisionChanges(msgspec.Struct):
     members: list[RevisedMember]
     kept_out: list[str]
     shown_max: int
+    erased: int = 0
+    outcome: str = ""
 
 
 async def revision_changes(
@@ -68,7 +72,8 @@ async def revision_changes(
     )
     if preview.result is None:
         return RevisionChanges(preview.id, False, 0, 0, 0, [], [], SHOWN_MAX)
-    ((counts, shown), kept_out), is_erased = preview.result, services.queue.state.erased.closed
+    (counts, shown, nameless), kept_out, outcome = preview.result
+    is_erased = services.queue.state.erased.closed
     return RevisionChanges(
         id=preview.id,
         ready=True,
@@ -88,6 +93,8 @@ async def revision_changes(
         ],
         kept_out=[each.decode(errors="replace") for each in kept_out if not is_erased(each)],
         shown_max=SHOWN_MAX,
+        erased=nameless + sum(each.after is None and is_erased(each.member) for each in shown),
+        outcome=outcome,
     )
 
 

@@ -141,10 +141,10 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
             entry = _entry(state, requested.scope, row, certificate.score_format)
             if rewards is not None and group is not None:
                 entry.rank = reader.rank_in(group, row)
-                place = rewards.place(group, entry.rank, answer.total, row.score, row.vacant_seats)
+                place = rewards.place(group, entry.rank, answer.total, row)
                 entry.band, entry.tier, entry.move = place.band, place.tier, place.move
             elif rewards is not None:
-                entry.band = rewards.band(entry.rank, answer.total)
+                entry.band = rewards.band(row, answer.total)
                 entry.groups = reader.places(row, rewards) if rewards.groups else UNSET
             answer.entries.append(entry)
 

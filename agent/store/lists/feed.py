@@ -1,8 +1,9 @@
 """The feed of final standings: an append-only list of the versions that this agent has listed.
 
 Regions can list the same versions in different orders. Each entry therefore has a *mark*, the XOR
-of all IDs up to it, which identifies the set of those entries regardless of their order. A reader
-that holds a mark can resume wherever that mark exists: in another region, or after a restore.
+of all IDs and hashes up to it, which identifies the set of those entries regardless of their order.
+A reader that holds a mark can resume wherever that mark exists: in another region, or after a
+restore. A restored ring can certify other rows under the same ID, which then have another mark.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ class FeedEntry(NamedTuple):
     id: bytes
     board: str
     body: bytes
+    hash: bytes = b""
 
 
 def feed_id(space: bytes, version: int) -> bytes:
@@ -41,7 +43,8 @@ def append(db: sqlite3.Connection, entries: Iterable[FeedEntry]) -> None:
     for entry in entries:
         if not is_listed(db, entry.id):
             number += 1
-            mark = bytes(a ^ b for a, b in zip(mark, entry.id[:MARK_BYTES], strict=True))
+            own = blake2b(entry.id + entry.hash, digest_size=MARK_BYTES).digest()
+            mark = bytes(a ^ b for a, b in zip(mark, own, strict=True))
             row = number, entry.id, mark, entry.board, entry.body
             db.execute("INSERT INTO final_feed VALUES (?, ?, ?, ?, ?)", row)
 

@@ -220,9 +220,7 @@ class ListReader:
     def places(self, row: FinalRow, rewards: Rewards) -> dict[str, GroupPlace]:
         """A row's places in its groups."""
         return {
-            group[0]: rewards.place(
-                group, self.rank_in(group, row), self.index.size(group), row.score, row.vacant_seats
-            )
+            group[0]: rewards.place(group, self.rank_in(group, row), self.index.size(group), row)
             for group in (row.groups or {}).items()
         }
 

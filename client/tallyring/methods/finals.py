@@ -127,6 +127,7 @@ class FinalMethods(BaseClient):
         without: Sequence[str] = (),
         dry_run: bool = False,
         current_rules: bool = False,
+        expect: str | None = None,
     ) -> Revision:
         """Start a version with late entries and disqualifications. It needs the admin scope.
 
@@ -134,10 +135,12 @@ class FinalMethods(BaseClient):
             without: unreachable regions or agents that need not agree.
             dry_run: change nothing, and return whose result would change.
             current_rules: apply the board's present ties, bands and groupings.
+            expect: a dry run's `changes.outcome`. Raises FinalChanged if a dry run differs now.
         """
         path = path_of("boards", board, "windows", window, "certify")
         body = {"revise": True, "reason": reason, "without": [*without]}
         body |= {"current_rules": True} if current_rules else {}
+        body |= {} if expect is None else {"expect": expect}
         query = {"dry_run": flag(dry_run)}
         while True:
             response = await self.request("POST", path, body, query, repeatable=dry_run)

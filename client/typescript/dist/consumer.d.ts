@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2246222c8acc2277
+// Made by `make typescript` from d134dada589752e9
 import type { Final, FinalMethods } from "./finals.js";
 import type { Schemas, Scored } from "./types.js";
 type Row<S> = Scored<Schemas["FinalEntry"], S>;

@@ -1,9 +1,11 @@
-// Made by `make typescript` from 2246222c8acc2277
+// Made by `make typescript` from d134dada589752e9
 /** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
 import { TallyringError } from "./errors.js";
 const whereOf = (final) => `${final.board}/${final.generation}/${final.window}`;
-function resultOf(final, member, row, previous) {
-    return { final, member, row, previous, key: `${whereOf(final)}/${final.version}/${member}` };
+const HASH_DIGITS = 16;
+function resultOf(final, member, row, previous, shift) {
+    const version = shift ? `${final.version}+${shift}` : final.version;
+    return { final, member, row, previous, key: `${whereOf(final)}/${version}/${member}` };
 }
 /** Yield the results up to the end of the feed. */
 export async function* consume(client, store, name, board) {
@@ -15,9 +17,18 @@ export async function* consume(client, store, name, board) {
         const where = whereOf(final);
         const unseen = { first: version, newest: version, done: -1, pages: 0 };
         const window = (await load(`window/${where}`)) ?? unseen;
-        if (version < window.newest || version === window.done)
+        const [hash, at] = [final.hash.slice(0, HASH_DIGITS), Date.parse(final.certified_at)];
+        const behind = window.newest - version;
+        let shift = window.shift ?? 0;
+        // A lagging region also lists a lower version, but one that was certified earlier.
+        const isReused = behind === 0 || (behind > 0 && at > (window.at ?? at));
+        if (isReused && (window.hash ?? hash) !== hash) {
+            shift += behind + 1;
+            Object.assign(window, { first: -1, done: -1, shift });
+        }
+        else if (behind > 0 || version === window.done)
             return;
-        window.newest = version;
+        Object.assign(window, { newest: version, hash, at });
         if (window.pages && !(await load(`roster/${where}/0`))) {
             await save(`window/${where}`, { ...window, done: version });
             throw new TallyringError(`skipped version ${version} of ${where}: its earlier results were deleted from the` +
@@ -33,11 +44,11 @@ export async function* consume(client, store, name, board) {
             }
             for (const [at, [member, row]] of rows.entries()) {
                 const [lastVersion, previous] = lasts[at] ?? [-1, null];
-                if (lastVersion >= version || !(row || previous))
+                if (lastVersion >= version + shift || !(row || previous))
                     continue;
-                await save(pendingKey, [final, member, row, previous]);
-                yield resultOf(final, member, row, previous);
-                await save(`member/${where}/${member}`, [version, row]);
+                await save(pendingKey, [final, member, row, previous, ...(shift ? [shift] : [])]);
+                yield resultOf(final, member, row, previous, shift);
+                await save(`member/${where}/${member}`, [version + shift, row]);
             }
             await save(pendingKey, false);
         }
@@ -52,12 +63,12 @@ export async function* consume(client, store, name, board) {
     }
     const interrupted = await load(pendingKey);
     if (interrupted) {
-        const [final, member, row, previous] = interrupted;
+        const [final, member, row, previous, shift = 0] = interrupted;
         const record = `member/${whereOf(final)}/${member}`;
         const [lastVersion] = (await load(record)) ?? [-1];
-        if (lastVersion < final.version) {
-            yield resultOf(final, member, row, previous);
-            await save(record, [final.version, row]);
+        if (lastVersion < final.version + shift) {
+            yield resultOf(final, member, row, previous, shift);
+            await save(record, [final.version + shift, row]);
         }
         await save(pendingKey, false);
     }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2fea4142a70a2c48
+// Made by `make typescript` from e7478003a9d8c200
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -47,13 +47,15 @@ export declare class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-     * `currentRules` applies the board's present ties, bands and groupings.
+     * `currentRules` applies the board's present ties, bands and groupings. With a dry run's
+     * `changes.outcome` as `expect`, it throws `final_changed` if a dry run differs now.
      */
     revise<S = number>(board: string, window: string, given?: {
         reason?: string;
         without?: string[];
         dryRun?: boolean;
         currentRules?: boolean;
+        expect?: string;
     }): Promise<Revision<S>>;
     /** The members whose score changed after certification, and those who are banned now. */
     lateChanges<S = number>(board: string, window: string, query?: {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2fea4142a70a2c48
+// Made by `make typescript` from e7478003a9d8c200
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -46,12 +46,13 @@ export class FinalMethods extends ReadMethods {
     /**
      * Start a version with late entries and disqualifications. It needs the admin scope. `without`
      * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-     * `currentRules` applies the board's present ties, bands and groupings.
+     * `currentRules` applies the board's present ties, bands and groupings. With a dry run's
+     * `changes.outcome` as `expect`, it throws `final_changed` if a dry run differs now.
      */
     async revise(board, window, given = {}) {
         const where = path("boards", board, "windows", window, "certify");
-        const { reason, without, currentRules } = given;
-        const body = { revise: true, reason, without, current_rules: currentRules || undefined };
+        const { reason, without, currentRules, expect } = given;
+        const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
         const repeatable = given.dryRun === true;
         for (let comparison;;) {
             const query = { dry_run: repeatable ? "true" : undefined, comparison };

@@ -26,8 +26,17 @@ export type FinalResult<S = number> = {
 
 const whereOf = (final: Final) => `${final.board}/${final.generation}/${final.window}`;
 
-function resultOf(final: Final, member: string, row: Row<any> | null, previous: Row<any> | null) {
-  return { final, member, row, previous, key: `${whereOf(final)}/${final.version}/${member}` };
+const HASH_DIGITS = 16;
+
+function resultOf(
+  final: Final,
+  member: string,
+  row: Row<any> | null,
+  previous: Row<any> | null,
+  shift: number,
+) {
+  const version = shift ? `${final.version}+${shift}` : final.version;
+  return { final, member, row, previous, key: `${whereOf(final)}/${version}/${member}` };
 }
 
 /** Yield the results up to the end of the feed. */
@@ -46,8 +55,16 @@ export async function* consume(
     const where = whereOf(final);
     const unseen = { first: version, newest: version, done: -1, pages: 0 };
     const window = (await load(`window/${where}`)) ?? unseen;
-    if (version < window.newest || version === window.done) return;
-    window.newest = version;
+    const [hash, at] = [final.hash.slice(0, HASH_DIGITS), Date.parse(final.certified_at)];
+    const behind = window.newest - version;
+    let shift: number = window.shift ?? 0;
+    // A lagging region also lists a lower version, but one that was certified earlier.
+    const isReused = behind === 0 || (behind > 0 && at > (window.at ?? at));
+    if (isReused && (window.hash ?? hash) !== hash) {
+      shift += behind + 1;
+      Object.assign(window, { first: -1, done: -1, shift });
+    } else if (behind > 0 || version === window.done) return;
+    Object.assign(window, { newest: version, hash, at });
     if (window.pages && !(await load(`roster/${where}/0`))) {
       await save(`window/${where}`, { ...window, done: version });
       throw new TallyringError(
@@ -66,10 +83,10 @@ export async function* consume(
       }
       for (const [at, [member, row]] of rows.entries()) {
         const [lastVersion, previous] = lasts[at] ?? [-1, null];
-        if (lastVersion >= version || !(row || previous)) continue;
-        await save(pendingKey, [final, member, row, previous]);
-        yield resultOf(final, member, row, previous);
-        await save(`member/${where}/${member}`, [version, row]);
+        if (lastVersion >= version + shift || !(row || previous)) continue;
+        await save(pendingKey, [final, member, row, previous, ...(shift ? [shift] : [])]);
+        yield resultOf(final, member, row, previous, shift);
+        await save(`member/${where}/${member}`, [version + shift, row]);
       }
       await save(pendingKey, false);
     }
@@ -86,12 +103,12 @@ export async function* consume(
 
   const interrupted = await load(pendingKey);
   if (interrupted) {
-    const [final, member, row, previous] = interrupted;
+    const [final, member, row, previous, shift = 0] = interrupted;
     const record = `member/${whereOf(final)}/${member}`;
     const [lastVersion] = (await load(record)) ?? [-1];
-    if (lastVersion < final.version) {
-      yield resultOf(final, member, row, previous);
-      await save(record, [final.version, row]);
+    if (lastVersion < final.version + shift) {
+      yield resultOf(final, member, row, previous, shift);
+      await save(record, [final.version + shift, row]);
     }
     await save(pendingKey, false);
   }

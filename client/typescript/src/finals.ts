@@ -78,16 +78,23 @@ export class FinalMethods extends ReadMethods {
   /**
    * Start a version with late entries and disqualifications. It needs the admin scope. `without`
    * lists unreachable regions or agents that need not agree. `dryRun` only returns the `changes`.
-   * `currentRules` applies the board's present ties, bands and groupings.
+   * `currentRules` applies the board's present ties, bands and groupings. With a dry run's
+   * `changes.outcome` as `expect`, it throws `final_changed` if a dry run differs now.
    */
   async revise<S = number>(
     board: string,
     window: string,
-    given: { reason?: string; without?: string[]; dryRun?: boolean; currentRules?: boolean } = {},
+    given: {
+      reason?: string;
+      without?: string[];
+      dryRun?: boolean;
+      currentRules?: boolean;
+      expect?: string;
+    } = {},
   ): Promise<Revision<S>> {
     const where = path("boards", board, "windows", window, "certify");
-    const { reason, without, currentRules } = given;
-    const body = { revise: true, reason, without, current_rules: currentRules || undefined };
+    const { reason, without, currentRules, expect } = given;
+    const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
     const repeatable = given.dryRun === true;
     for (let comparison: string | undefined; ; ) {
       const query = { dry_run: repeatable ? "true" : undefined, comparison };

@@ -32,7 +32,7 @@ async def game(finals):
 
 async def new_job(finals, folder, board, **definition):
     await finals.board(board, window={"keep": "30d"}, bands=WINNER, **definition)
-    job = Job(folder, *(finals.ring[name].url for name in REGIONS), board=board)
+    job = Job(folder, *(finals.ring[name].url for name in REGIONS), board=board, window="day")
     await job.run()
     return job
 
@@ -75,6 +75,36 @@ async def test_temporary_ban_does_not_change_a_prize(finals, game, tmp_path, pai
         return (await game.final_top(board, day)).entries[0].banned
 
     await eventually(banned)
+    await job.run()
+    assert job.payments() == [("ann", 100)]
+
+
+async def test_revision_is_paid_at_the_first_prices(finals, game, tmp_path):
+    job = await new_job(finals, tmp_path, "prices")
+    day = await certified_day(finals, "prices")
+    await job.run()
+    job.edit('"winner": 100', '"winner": 500')
+    await game.disqualify("prices", day, "ann")
+    await revise(finals, game, "prices", day)
+    await job.run()
+    assert job.balances() == {"ann": 0, "bob": 100}
+    await certified_day(finals, "prices")
+    await job.run()
+    assert job.balances() == {"ann": 500, "bob": 100}
+
+
+async def test_job_pays_only_its_window_from_the_first_one(finals, tmp_path):
+    windows = [{"name": "day", "keep": "30d"}, {"name": "hour"}]
+    await finals.define("named", "eu", rule="sum", windows=windows, bands=WINNER)
+    await certified_day(finals, "named")
+    urls = (finals.ring[name].url for name in REGIONS)
+    job = Job(tmp_path, *urls, board="named", window="day", first=finals.today)
+    await certified_day(finals, "named")
+
+    async def listed():
+        return len((await finals.send("eu", "GET", "/v1/finals?board=named"))["finals"])
+
+    await eventually(listed, equals=4)
     await job.run()
     assert job.payments() == [("ann", 100)]
 

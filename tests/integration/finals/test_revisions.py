@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 import pytest_asyncio
-from tallyring import AsyncClient, NotRanked
+from tallyring import AsyncClient, FinalChanged, NotRanked
 from tallyring.redis import AsyncReader
 
 from cluster.commands.final_export import verify
@@ -57,13 +57,13 @@ async def results(finals, game, board, day, version=0):
     """Each member's row, once both regions serve the same list."""
     first, second = [await finals.final(name, board, day, version=version) for name in REGIONS]
     assert first["certificate"]["hash"] == second["certificate"]["hash"]
-    return {row.member: row for row in await game.final_top(board, day, limit=100)}
+    return {row.member: row for row in await game.final_top(board, day, limit=1_000)}
 
 
 async def revised(finals, game, board, day, **options):
     """Revise; returns the rows and the dry run, which must have listed exactly their changes."""
     await settled(finals.ring)
-    before = {row.member: row for row in await game.final_top(board, day, limit=100)}
+    before = {row.member: row for row in await game.final_top(board, day, limit=1_000)}
     preview = await game.revise(board, day, dry_run=True, **options)
     version = (await game.revise(board, day, **options)).version
     after = await results(finals, game, board, day, version)
@@ -363,3 +363,85 @@ async def test_member_that_waits_for_a_seat_differs_from_one_that_has_not_played
             (error,) = await game.read([{"board": "wait", "member": member, "group": "league"}])
             assert error.waiting == (member == ANN)
     await is_seated(game, "wait", ANN, "silver")
+
+
+@pytest.mark.parametrize(
+    ("size", "percent", "disqualified", "erased", "winners"),
+    [(300, 1, 299, (), [0, 1, 2]), (50, 10, 0, (40, 41), [1, 2, 3, 4, 5])],
+)
+async def test_removed_members_rank_last_for_bands(
+    finals, game, size, percent, disqualified, erased, winners
+):
+    board, players = f"of{size}", [f"of{size}-{number}" for number in range(size)]
+    await played(finals, board, descending(players), bands=[{"name": "a", "top_percent": percent}])
+    day = await finals.next_day()
+    await results(finals, game, board, day)
+    await game.disqualify(board, day, players[disqualified])
+    for number in erased:
+        await Cli(finals.ring["eu"]).says("erase", players[number], "--wait", "30")
+    rows, preview = await revised(finals, game, board, day)
+    assert [member for member, row in rows.items() if row.band] == [players[n] for n in winners]
+    assert (preview.changes.leaves, preview.changes.erased) == (1 + len(erased), len(erased))
+    assert (await game.final_rank(board, day, players[winners[-1]])).band == "a"
+
+    export = finals.ring.folder / f"{board}.jsonl"
+    await Cli(finals.ring["eu"]).says("final", board, day, "--output", str(export))
+    blocks = fences(page("docs/reference/final-standings.md"))
+    (script,) = (block.body for block in blocks if block.info == "python")
+    command = [sys.executable, "-c", script, export]
+    assert (await asyncio.to_thread(subprocess.check_output, command)).strip() == b"True"
+    export.write_text(export.read_text().replace(f'"band_total":{size}', '"band_total":999'))
+    with pytest.raises(Exception, match="digest does not match"):
+        verify(export)
+
+
+async def test_erasures_cost_no_prize_in_divisions(finals, game):
+    players = members(1, 80)[40:]
+    groups = [{"name": "division", "size": 20, "bands": [{"name": "a", "top_percent": 20}]}]
+    await finals.board("divided", groups=groups)
+    entries = [
+        {"member": member, "add": score, "groups": {"division": "open"}}
+        for member, score in descending(players).items()
+    ]
+    await finals.send("eu", "POST", "/v1/boards/divided/entries", {"entries": entries})
+    day = await finals.next_day()
+    before = await results(finals, game, "divided", day)
+    for member, row in before.items():
+        if row.groups["division"].rank == 20:
+            await Cli(finals.ring["eu"]).says("erase", member, "--wait", "30")
+    after, _ = await revised(finals, game, "divided", day)
+    old, new = (
+        [m for m, row in rows.items() if row.groups["division"].band] for rows in (before, after)
+    )
+    assert (len(after), len(new), new) == (38, 8, old)
+    export = finals.ring.folder / "divided.jsonl"
+    await Cli(finals.ring["eu"]).says("final", "divided", day, "--output", str(export))
+    assert verify(export).header.members == 38
+
+
+async def test_revision_is_rejected_if_its_dry_run_is_outdated(finals, game):
+    await played(finals, "bound", descending([EVE, BOB, CY]), bands=CHAMPION)
+    day = await finals.next_day()
+    await results(finals, game, "bound", day)
+    await game.disqualify("bound", day, EVE)
+    seen = (await game.revise("bound", day, dry_run=True)).changes.outcome
+    await game.disqualify("bound", day, BOB)
+    with pytest.raises(FinalChanged):
+        await game.revise("bound", day, expect=seen)
+    cli, command = Cli(finals.ring["eu"]), ("certify", "bound", day, "--revise")
+    fresh = (await cli.says(*command, "--dry-run")).split()[-1]
+    await cli.says(*command, "--expect", fresh)
+    assert [*await results(finals, game, "bound", day, 1)] == [CY]
+
+
+async def test_dry_run_names_a_tier_that_was_renamed(finals, game):
+    await played(finals, "renamed", descending(PLAYERS[:3]), groups=[league(3, 1)])
+    day = await finals.next_day()
+    await results(finals, game, "renamed", day)
+    await finals.send("eu", "PATCH", "/v1/boards/renamed", {"groups": [league(3, 1, name="gold")]})
+    await game.disqualify("renamed", day, PLAYERS[0])
+    preview = await game.revise("renamed", day, dry_run=True)
+    assert any("'silver'" in each and "'bronze'" in each for each in preview.says)
+    _, preview = await revised(finals, game, "renamed", day, current_rules=True)
+    assert not any("'silver'" in each for each in preview.says)
+    await has_tiers(game, "renamed", {PLAYERS[1]: "gold"})
