@@ -32,6 +32,7 @@ COMMANDS = {
     "Final standings": {
         "final": ("finals.final", "Show, export and verify final standings."),
         "finals": ("final_feed.finals", "List certified and revised final standings."),
+        "approve": ("review.approve", "Release a window that is held for review."),
         "certify": ("certify.certify", "Revise a window, or certify it without some agents."),
     },
     "Moderation": {

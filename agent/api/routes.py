@@ -125,7 +125,7 @@ from agent.service.admin import (
 from agent.service.answers import PageAnswer
 from agent.service.boards import definitions, listing, overruled
 from agent.service.boards.descriptions import BoardAnswer
-from agent.service.finals import export, feed, late, member, override, pending, standings
+from agent.service.finals import export, feed, late, member, override, pending, review, standings
 from agent.service.finals.standings import FinalAnswer
 from agent.service.tokens import Access
 
@@ -404,6 +404,23 @@ _FINALS = (
             "final_changed",
             *CLOSED_CODES,
         ),
+    ),
+    Route(
+        "POST",
+        "/v1/boards/{board}/windows/{window}/approve",
+        review.approve_final,
+        body="approval",
+        query=(GENERATION,),
+        codes=tuple(
+            dict.fromkeys((*FINAL_CODES, "final_changed", "final_conflict", *CLOSED_CODES))
+        ),
+    ),
+    Route(
+        "GET",
+        "/v1/finals/review",
+        review.list_reviews,
+        query=FEED_QUERY[-1:],
+        codes=("unknown_board", "busy"),
     ),
     Route("GET", "/v1/finals", feed.list_finals, query=FEED_QUERY, codes=("unknown_board", "busy")),
     Route("GET", "/v1/finals/pending", pending.list_pending_finals, codes=("busy",)),

@@ -194,7 +194,7 @@ class Bans(BanIndex):
     memory.
     """
 
-    __slots__ = ("_expiries", "_members", "_sums", "standing")
+    __slots__ = ("_expiries", "_members", "_sums", "_windows", "standing")
 
     def __init__(self) -> None:
         super().__init__()
@@ -202,6 +202,7 @@ class Bans(BanIndex):
         # scope -> the sum of the digests of its banned members; who is banned everywhere is there
         # alone
         self._sums: dict[str, int] = {}
+        self._windows = Counter[str]()  # active disqualifications, by scope
         self._members = 0
         self.standing = 0  # active bans, by member and scope
 
@@ -231,7 +232,7 @@ class Bans(BanIndex):
     def copy(self) -> Bans:
         """The same bans, for `take`."""
         bans = copy(self)
-        bans._sums = dict(self._sums)
+        bans._sums, bans._windows = dict(self._sums), self._windows.copy()
         return bans
 
     def with_rows(self, rows: Iterable[Row]) -> Bans:
@@ -273,6 +274,9 @@ class Bans(BanIndex):
         if scopes:
             self._members += sign
             self.standing += sign * len(scopes)
+            for scope in scopes:
+                if _SEPARATOR in scope:
+                    self._windows[scope] += sign
             digest = sign * int.from_bytes(blake2b(member, digest_size=32).digest())
             for scope in (EVERYWHERE,) if EVERYWHERE in scopes else scopes:
                 self._sums[scope] = self._sums.get(scope, 0) + digest
@@ -305,6 +309,17 @@ class Bans(BanIndex):
             for _, bucket in self._buckets
             for member, scopes in _unpack(bucket).items()
             if not scopes.keys().isdisjoint(over)
+        ]
+
+    def disqualified(self, scope: str) -> list[bytes]:
+        """The members that are disqualified from a window. If it has any, this scans all bans."""
+        packed = _pack(scope)
+        return [
+            member
+            for _, bucket in (self._buckets if self._windows[scope] else ())
+            if packed in bucket
+            for member, scopes in _unpack(bucket).items()
+            if scope in scopes
         ]
 
     def hidden_sum(self, scope: str) -> int:

@@ -43,7 +43,7 @@ from agent.boards.windows.spec import (
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
 from agent.crdt.result import BEST_OF_MAX
-from agent.durations import duration_text, parse_duration
+from agent.durations import DURATION, duration_text, parse_duration
 from agent.entry import DecimalAmount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
 from agent.limits import BODY_BYTES_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX, WINDOWS_MAX
@@ -60,7 +60,9 @@ TIMED_TIES: tuple[Ties, ...] = ("first", "last")
 # Frozen: stored definitions leave the default out.
 KEY_RETENTION_MS = 3_600_000
 HALF_LIFE_MS_MAX = 366 * 86_400_000
-DURATION_MS_MIN = 60_000  # of `key_retention` and `half_life`
+DURATION_MS_MIN = 60_000  # of `key_retention`, `half_life` and `review`
+REVIEW_MS_MAX = 366 * 86_400_000
+MANUAL = "manual"
 _RESET_HINT = "POST .../reset with the new definition starts a new generation"
 
 
@@ -111,6 +113,8 @@ class Definition(
     - `bands`: named ranges of ranks, such as reward tiers.
     - `groups`: up to four groupings, such as by country or league, with ranks within each group.
     - `public`: serve the top page without a token, and without `data`.
+    - `review`: keep certified windows out of the feed until they are approved (`manual`), or for
+      at most a duration.
     """
 
     rule: Rule
@@ -140,6 +144,7 @@ class Definition(
     bands: Bands | None = None
     groups: Groupings | None = None
     public: bool = False
+    review: str | None = None
 
     @property
     def rule_type(self) -> type[ScoringRule]:
@@ -311,7 +316,20 @@ def check(definition: Definition) -> Definition:
         best_of=int(definition.best_of or 0) or None,
         bands=checked_bands(definition.bands),
         groups=_checked_groups(definition, windows),
+        review=_review(definition),
     )
+
+
+def _review(definition: Definition) -> str | None:
+    if (review := definition.review) is not None and definition.rule_type.sketched:
+        raise Malformed(f"review: rule {definition.rule!r} has no final standings")
+    if review is None or review == MANUAL:
+        return review
+    if not DURATION.fullmatch(review):
+        raise Malformed(
+            f"review: expected {MANUAL!r} or a duration such as 2d, got {review[:40]!r}"
+        )
+    return duration_text(_within(review, "review", REVIEW_MS_MAX))
 
 
 def _checked_groups(

@@ -6,9 +6,11 @@ from collections.abc import Collection, Sequence
 
 from structlog.typing import FilteringBoundLogger
 
+from agent.boards.bans import Bans, window_scope
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key, Value
+from agent.crdt.space import decode_space
 from agent.finals.expiry import has_returned
 from agent.finals.shard_calls import LateCount, Report
 from agent.finals.steps import gets_final
@@ -21,13 +23,18 @@ from agent.store.reads import Snapshot
 
 
 class CertifiedWindows:
-    """What the certifier has last seen of the windows with certificates."""
+    """What the certifier has last seen of the windows with certificates.
+
+    Attributes:
+        in_review: the held windows, each with its `Final.release_ms`.
+    """
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self._log = log
         self._current: dict[bytes, Held] = {}
         self._excluding: dict[bytes, int] = {}  # the versions that await a return
         self.conflicts: set[bytes] = set()
+        self.in_review: dict[bytes, int | None] = {}
 
     def note(self, space: bytes, final: Final, held: Collection[bytes], state: State) -> None:
         """Record a window's certificates, given the hashes of its lists that are here."""
@@ -38,6 +45,10 @@ class CertifiedWindows:
             self._excluding[space] = final.version
         else:
             self._excluding.pop(space, None)
+        if final.is_held:
+            self.in_review[space] = final.release_ms
+        else:
+            self.in_review.pop(space, None)
         if not final.conflict:
             self.conflicts.discard(space)
         elif space not in self.conflicts:
@@ -56,6 +67,13 @@ class CertifiedWindows:
             for space, version in self._excluding.items()
             if has_returned(space, reports)
         ]
+
+
+def disqualified_from(space: bytes, bans: Bans) -> list[bytes]:
+    """The members that are disqualified from the window in a space."""
+    if (at := decode_space(space)) is None:
+        return []
+    return bans.disqualified(window_scope(at.board, at.generation, at.window))
 
 
 def omission_marks(

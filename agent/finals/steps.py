@@ -430,16 +430,19 @@ def mark_of_digest(
     agents = (
         tuple(final.required(all_agents(state.ring, pending.others))) if pending.others else None
     )
-    mark = frozen_body(digest, FrozenCopy(copy.hash, placed.definition.score_format, agents))
+    review = final.review_of_next(placed.definition)
+    mark = frozen_body(
+        digest, FrozenCopy(copy.hash, placed.definition.score_format, agents, review)
+    )
     return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
 
 
 def _certificate(
     frozen: bytes, final: Final, state: State, held: Mapping[bytes, int]
 ) -> Certificate:
-    hash_, score_format, agents = frozen_copy(frozen)
+    hash_, score_format, agents, review = frozen_copy(frozen)
     required = agents or tuple(final.required(state.ring.names()))
-    return Certificate(final.version, hash_, held[hash_], required, score_format)
+    return Certificate(final.version, hash_, held[hash_], required, score_format, review=review)
 
 
 # --- conditions ----------------------------------------------------------------------------
@@ -516,5 +519,6 @@ def digest_now(
         rewards,
         is_sharded=state.shard is not None,
         base=base and (base.hash, final.current_rules),
+        review=final.review_of_next(placed.definition),
         keeps_totals=not state.ring.agents_lacking(BAND_TOTALS),
     )

@@ -71,6 +71,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
         (features.PUBLIC, definition.public),
+        (features.REVIEW, definition.review),
         (features.GROUPS, definition.groups),
         (features.LEAGUES, any(each.tiers or each.lock for each in groupings)),
         (features.SEATS, any(tier.size for each in groupings for tier in each.tiers or ())),

@@ -32,6 +32,7 @@ SEASON_ENDS = "ends"  # a changed `end` of a repeating season
 LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the certified rules
 BAND_TOTALS = "band_totals"  # in the rows of a revision
+REVIEW = "review"  # the board option, and certificates that are held
 
 FEATURES = frozenset(
     {
@@ -60,5 +61,6 @@ FEATURES = frozenset(
         LEAGUES,
         SEATS,
         BAND_TOTALS,
+        REVIEW,
     }
 )

@@ -8,6 +8,7 @@ from agent.boards import erasures
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import (
+    APPROVED,
     OMITTED,
     PASSING_KINDS,
     RETURNED,
@@ -97,6 +98,15 @@ def omission_cell(shard: int | None, space: bytes, version: int, agent: str) -> 
     """The mark that a certified version omits an agent with entries."""
     kind = kind_in(shard, Kind.CERTIFICATE)
     return versioned_key(kind, space, version, OMITTED + agent), (1, 0, b"")
+
+
+def approval_cell(shard: int | None, space: bytes, version: int, now_ms: int) -> tuple[Key, Value]:
+    """The mark that releases a held window, from this version on."""
+    return versioned_key(kind_in(shard, Kind.CERTIFICATE), space, version, APPROVED), (
+        1,
+        now_ms,
+        b"",
+    )
 
 
 def return_cell(space: bytes, version: int, now_ms: int) -> tuple[Key, Value]:

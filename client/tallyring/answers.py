@@ -409,6 +409,7 @@ class BoardOptions(TypedDict, total=False):
     best_of: int | None
     bands: Sequence[Band] | None
     public: bool
+    review: str | None
 
 
 class Definition(BoardOptions):

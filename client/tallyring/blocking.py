@@ -200,6 +200,8 @@ class Client(Blocking[AsyncClient]):
     finals = waits(AsyncClient.finals)
     final_pages = iterates(AsyncClient.final_pages)
     revise = waits(AsyncClient.revise)
+    reviews = waits(AsyncClient.reviews)
+    approve = waits(AsyncClient.approve)
     late_changes = waits(AsyncClient.late_changes)
     counter = waits(AsyncClient.counter)
     likes = iterates(AsyncClient.likes)

@@ -69,7 +69,10 @@ class FinalVersion:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinalRank(FinalVersion):
-    """A member's certified result. `rank`, `total` and `band` refer to `group` if that is set."""
+    """A member's certified result. `rank`, `total` and `band` refer to `group` if that is set.
+
+    held: the window waits for its review, so no prize can be claimed yet.
+    """
 
     member: str
     rank: int
@@ -84,16 +87,20 @@ class FinalRank(FinalVersion):
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
     tier: str | None = None
     move: Move | None = None
+    held: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinalPage(FinalVersion):
-    """An iterable page of certified rows, best first, overall or of `group`."""
+    """An iterable page of certified rows, best first, overall or of `group`. See also `Review`."""
 
     entries: Sequence[FinalEntry]
     offset: int
     total: int
     group: str | None = None
+    held: bool = False
+    release_at: datetime | None = None
+    needs_revision: bool = False
 
     def __iter__(self) -> Iterator[FinalEntry]:
         return iter(self.entries)
@@ -126,6 +133,24 @@ class Finals:
 
     def __iter__(self) -> Iterator[Final]:
         return iter(self.finals)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Review:
+    """The review of a certified window, whose current standings have `version` and `hash`.
+
+    held: the feed omits it. release_at: when it is released without an approval.
+    needs_revision: a disqualified member still has a row.
+    """
+
+    board: str
+    generation: int
+    window: str
+    version: int
+    hash: str
+    held: bool
+    release_at: datetime | None
+    needs_revision: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -59,6 +59,11 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
     def decorate(command: Command) -> Command:
         for option in (
             click.option("--public", is_flag=True, help="Serve the top page without a token."),
+            click.option(
+                "--review",
+                metavar="DURATION|manual",
+                help="Hold certified windows for this long, or until approved.",
+            ),
             BAND_OPTION,
             TIER_OPTION,
             click.option(
@@ -254,7 +259,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     "--unset",
     multiple=True,
     type=click.Choice(
-        ("ties", "score", "add", "rate", "bands", "grow-only", "key-retention", "public")
+        ("ties", "score", "add", "rate", "bands", "grow-only", "key-retention", "public", "review")
     ),
     help="Restore this option's default; 'score' is --min and --max, 'add' both --add bounds.",
 )
@@ -428,6 +433,7 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
         rule += ", low" if definition["order"] == "low" else ""
         rule += ", grow-only" if definition["grow_only"] else ""
         rule += ", public" if definition.get("public") else ""
+        rule += f", review {definition['review']}" if definition.get("review") else ""
         rule += f", best {definition['best_of']}" if "best_of" in definition else ""
         made.add_row(
             one["board"],

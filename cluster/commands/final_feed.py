@@ -7,6 +7,7 @@ import json
 import click
 
 from cluster.commands.api import Api, api_options
+from cluster.commands.review import review_line, reviews_of
 from cluster.commands.terminal import Table, safe, say, show_table
 
 
@@ -20,12 +21,16 @@ from cluster.commands.terminal import Table, safe, say, show_table
 def finals(api: Api, board: str | None, cursor: str | None, limit: int) -> None:
     """List certified and revised final standings, oldest first.
 
+    Windows that are held for review or need a revision are named first.
+
     A cursor never skips an item. In another region it may repeat some, with the same ID.
     """
     answer = api.get("/v1/finals", board=board, cursor=cursor, limit=limit)
     if api.as_json:
         click.echo(json.dumps(answer, ensure_ascii=False))
         return
+    for window in reviews_of(api, board):
+        say(review_line(window))
     table = Table("id", "board", "window", ">version", ">members", "")
     for final in answer["finals"]:
         table.add_row(

@@ -12,6 +12,7 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.display_names import display_name, profiles_option
+from cluster.commands.review import review_line
 from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
     CommandError,
@@ -296,6 +297,7 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
         lines.append(f"version {pending['version']} is being certified; waiting for {waits}")
     if answer["conflict"]:
         lines.append(CONFLICT)
+    lines += filter(None, [review_line(answer)])
     if answer["late"]:
         lines.append(
             f"{plural(answer['late'], 'live score')} changed after certification; see 'tallyring"
@@ -367,6 +369,8 @@ def _member(answer: dict[str, Any]) -> str:
     if display_name(answer):
         lines.append(f"name: {safe(display_name(answer))}")
     lines += _notes(answer)
+    if answer.get("held"):
+        lines.append("the window is held for review")
     if answer["conflict"]:
         lines.append(CONFLICT)
     return "\n".join(lines)

@@ -10,7 +10,9 @@ from typing import Any
 import click
 
 from agent.region.diagnosis import GONE, Problem, duration_of, ranks_of
+from agent.replica.features import REVIEW
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, ca_file_option, token_option
+from cluster.commands.review import review_line, reviews_of
 from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.ring_tables import COLUMNS_MIN, agents
 from cluster.commands.terminal import (
@@ -26,6 +28,7 @@ from cluster.commands.terminal import (
 )
 
 SILENCE_S = 5.0  # an agent that takes longer is as good as down
+REVIEWS_SHOWN = 5
 START = "start it with 'tallyring agent --config FILE'; check its log for the cause"
 
 
@@ -69,16 +72,23 @@ def status(
     if not answers:
         raise _no_answer(silent)
     problems = _problems(answers, silent)
+    (url, ring), reviews = next(iter(answers.items())), []
+    itself = (each for each in ring["members"] if each["name"] == ring["agent"])
+    if any(REVIEW in each.get("features", ()) for each in itself) and not ring.get(
+        "unreachable_shards"
+    ):
+        reviews = reviews_of(Api(url, token, as_json=False, silence_s=SILENCE_S, tls=tls))
     if as_json:
         document = {
             "ok": not problems,
             "problems": [problem._asdict() for problem in problems],
             "silent": {url: error.document for url, error in silent.items()},
             "agents": answers,
+            "reviews": reviews,
         }
         click.echo(json.dumps(document, ensure_ascii=False))
     else:
-        _show(problems, answers)
+        _show(problems, answers, reviews)
     if problems:
         raise SystemExit(1)
 
@@ -149,7 +159,9 @@ def _problems(answers: dict[str, dict[str, Any]], silent: dict[str, CommandError
     return problems
 
 
-def _show(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
+def _show(
+    problems: list[Problem], answers: dict[str, dict[str, Any]], reviews: list[dict[str, Any]]
+) -> None:
     """Print the sentence, the problems, and the agents as the first that answered sees them."""
     answer = next(iter(answers.values()))
     if problems:
@@ -171,6 +183,10 @@ def _show(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
             if backup["age_ms"] is not None:
                 age = f"{duration_of(backup['age_ms'] / 1_000)} ago"
             say(f"Last good backup of {safe(its['agent'])}: {age}")
+    for window in reviews[:REVIEWS_SHOWN]:
+        say(review_line(window))
+    if more := len(reviews[REVIEWS_SHOWN:]):
+        say(f"'tallyring finals' lists {more} more to review")
     click.echo()
     for line in agents(answer, terminal_width(), COLUMNS_MIN):
         click.echo(line)

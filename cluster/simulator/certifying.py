@@ -28,7 +28,7 @@ import structlog
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
-from agent.boards.finals.protocol import Final
+from agent.boards.finals.protocol import APPROVED, Final
 from agent.boards.finals.rows import FinalRow, Ranked
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable
@@ -266,7 +266,9 @@ class Certifying:
         if mark and before and answer:
             self._observe(mark, before)
         self._has_changed = self._has_changed or mark is not None
-        self._seen["excluded agent returned"] += isinstance(operation, AddMarks)
+        if isinstance(operation, AddMarks):
+            is_release = operation.cells[0][0][2].endswith(APPROVED.encode())
+            self._seen["released by time" if is_release else "excluded agent returned"] += 1
         return answer is True
 
     async def run_all(self, steps: Sequence[Callable[[], Awaitable[bool]]]) -> list[bool]:
@@ -312,6 +314,10 @@ class Certifying:
             bans = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
             is_continued = await self.submit(bans)
             self._seen["expired ban continued"] += is_continued
+
+    async def lists_any(self, held: Held, members: Sequence[bytes]) -> bool:
+        database = self._disk.list_of(*held[:2])
+        return not database or any(row.member in members for row in lists.content_of(database)[1])
 
     async def make_list(self, copy: CopyStandings) -> Copied | None:
         space, scope = copy.window.space, copy.window.scope

@@ -19,7 +19,7 @@ EDGE_BYTES = 32  # a vote is a digest, a certificate and a hash
 def absent_in(certificate: bytes) -> list[str]:
     """The agents that a stored certificate leaves out by deadline."""
     fields = msgpack.unpackb(certificate)
-    return list(fields[5]) if len(fields) > 5 else []
+    return list(fields[5] or ()) if len(fields) > 5 else []
 
 
 class Votes:

@@ -227,7 +227,8 @@ class Moderate:
     """Somebody is dealt with at one agent.
 
     act: "ban", "lift", "erase" (the name `member`), "retract" (the result of `key`), or
-        "disqualify" or "reinstate" (in the board's oldest window).
+        "disqualify" or "reinstate" (in the board's oldest window), "review" (set that option of
+        the board to `key`) or "approve" (all held windows).
     board: "" is all of them. until_ms: when a ban ends by itself, or None.
     """
 

@@ -194,7 +194,7 @@ class Finals:
             return problems
         cells = agent.disk.values()
         for row in own:
-            if row.space == plain.MARKS and row.slot[:1] == b"Z":
+            if row.space == plain.MARKS and row.slot[:1] == b"Z" and row.slot[5:] != b"+":
                 problems += self._certificate(place, agent, row)
             elif row.space == plain.MARKS and row.slot[:1] == b"f":
                 problems += self._votes.problems(agent, row, has_lost_disk=agent.name in self._lost)
@@ -366,7 +366,7 @@ class Finals:
         """Each agent must report a conflict where the newest version has two different finals."""
         by_version: dict[int, set[bytes]] = {}
         for key, value in cells.items():
-            if key[:2] == (MARKS_SPACE, space) and key[2][:1] == b"Z":
+            if key[:2] == (MARKS_SPACE, space) and key[2][:1] == b"Z" and key[2][5:] != b"+":
                 version = int.from_bytes(key[2][1:5])
                 by_version.setdefault(version, set()).add(msgpack.unpackb(value[2])[0])
         if conflict != (len(by_version[max(by_version)]) > 1):

@@ -23,7 +23,7 @@ from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import Contrary, Moderate
-from cluster.simulator.prizes import in_oldest_window
+from cluster.simulator.prizes import in_oldest_window, review_operation
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
 COMMITS_MAX = 1_000  # more than any turn has
@@ -108,6 +108,10 @@ def moderate(agent: SimulatedAgent, event: Moderate, now_ms: int, seen: Counter[
             if (in_window := in_oldest_window(agent, event)) is None:
                 return []
             operation = in_window
+        case "review" | "approve":
+            if (of_review := review_operation(agent, event, now_ms)) is None:
+                return []
+            operation = of_review
         case "erase":
             operation = Erase(member, event.at.to_bytes(16))
         case _:

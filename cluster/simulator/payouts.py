@@ -20,7 +20,7 @@ from agent.crdt.slot import Kind
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
 from agent.finals.steps import CopyStandings
 from agent.store.lists.feed import FeedEntry, append, feed_id, is_listed
-from agent.store.lists.marks import certified_versions, final_in
+from agent.store.lists.marks import final_in, released_versions
 from agent.store.schema import DERIVED
 from cluster.expected_rewards import band_totals, expected_rewards
 from cluster.simulator import lists, plain
@@ -57,7 +57,7 @@ class Payouts:
         replaced = self._totals[space, copy.base.hash] if copy.base else {}
         totals = band_totals(definition, [row.groups or {} for row in rows], replaced)
         self._totals[space, hash_] = totals
-        if not definition.get("bands"):
+        if definition.get("groups") and not definition.get("bands"):
             return
         ranks = {str(number): row.rank for number, row in enumerate(rows)}
         groups = {str(number): row.groups or {} for number, row in enumerate(rows)}
@@ -74,16 +74,20 @@ class Payouts:
             _update_feed(db, agent)
             bodies, cursor = read_feed(db, parse_feed_cursor(text, board), board, event.limit)
         problems, received = [], self._received[board].copy()
+        certified, released = _certified(agent, board), _released(agent, board)
+        seen["held version omitted"] += len(certified - released)
         for id_, space, number in map(msgpack.unpackb, bodies):
             version = space, number
             seen["feed item repeated" if version in received else "feed item"] += 1
             seen["revision in the feed"] += number > 0
             received.add(version)
+            if version not in released and version in certified:
+                problems.append(f"{agent.name}: the feed lists the held {_text(version)}")
             problems += self._id_problems(agent, version, id_)
             problems += self._band_problems(agent, version)
         seen["cursor used in another region"] += issuer != agent.name
         if len(bodies) < event.limit:
-            skipped = _certified(agent, board) - received
+            skipped = released - received
             problems += [
                 f"{agent.name}: the feed skipped {_text(each)}" for each in sorted(skipped)
             ]
@@ -138,7 +142,7 @@ def _update_feed(db: sqlite3.Connection, agent: SimulatedAgent) -> None:
     append(db, agent.disk.feed)
     changed = process.changes.since(process.feed_revision)
     spaces = snapshot.marked([Kind.CERTIFICATE]) if changed is None else changed
-    versions = certified_versions(snapshot, spaces)
+    versions = released_versions(snapshot, spaces)
     entries = [
         FeedEntry(id_, _board_of(version[0]), msgpack.packb([id_, *version]))
         for version in sorted(versions, key=lambda version: (versions[version], version))
@@ -172,6 +176,19 @@ def _certified(agent: SimulatedAgent, board: str | None) -> set[Version]:
         if space == plain.MARKS and slot[:1] == b"Z" and value[2]
         if board in (None, _board_of(member))
     }
+
+
+def _released(agent: SimulatedAgent, board: str | None) -> set[Version]:
+    """Those of a window with a certificate without `review`, or from an approved version on."""
+    first: dict[bytes, int] = {}
+    for (space, member, slot), value in agent.disk.values().items():
+        if space == plain.MARKS and slot[:1] == b"Z":
+            if slot[5:] == b"+":
+                version = int.from_bytes(slot[1:5])
+                first[member] = min(version, first.get(member, version))
+            elif value[2] and not msgpack.unpackb(value[2])[6:]:
+                first[member] = 0
+    return {each for each in _certified(agent, board) if each[1] >= first.get(each[0], each[1] + 1)}
 
 
 def _board_of(space: bytes) -> str:

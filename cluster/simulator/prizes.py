@@ -1,4 +1,4 @@
-"""Plays disqualifications, and checks who has a row in final standings."""
+"""Plays disqualifications and reviews, and checks who has a row in final standings."""
 
 from __future__ import annotations
 
@@ -6,9 +6,13 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import msgpack
+import msgspec
 
 from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Key, Value
+from agent.crdt.slot import Kind
+from agent.replica.board_changes import Define
+from agent.replica.final_marks import AddMarks, approval_cell
 from agent.replica.moderation import LiftBan, SetBan
 from agent.store.lists.marks import final_in
 from cluster.simulator import plain
@@ -25,6 +29,26 @@ def in_oldest_window(agent: SimulatedAgent, event: Moderate) -> SetBan | LiftBan
                 return SetBan(event.member.encode(), placed.scope, None, "cheats", "ops")
             return LiftBan(event.member.encode(), placed.scope, "appeal", "ops")
     return None
+
+
+def review_operation(
+    agent: SimulatedAgent, event: Moderate, now_ms: int
+) -> Define | AddMarks | None:
+    """The operation of "review" or "approve"; None if it would change nothing."""
+    if event.act == "review":
+        board = agent.state.catalog.find(event.board)
+        if board is None or board.definition is None:
+            return None
+        return Define(
+            board.name, msgspec.structs.replace(board.definition, review=event.key or None)
+        )
+    snapshot = agent.disk.snapshot()
+    marks = tuple(
+        approval_cell(None, space, final.in_force.version, now_ms)
+        for space in snapshot.marked([Kind.CERTIFICATE])
+        if (final := final_in(snapshot, space)).in_force and final.is_held
+    )
+    return AddMarks(marks) if marks else None
 
 
 class Prizes:

@@ -8,7 +8,7 @@ import pytest
 
 from agent.boards.bands import Band
 from agent.boards.definition import Definition
-from agent.boards.finals.protocol import content_digest
+from agent.boards.finals.protocol import Final, content_digest
 from agent.boards.finals.rewards import Rewards
 from agent.boards.finals.rows import standing_digest
 from agent.boards.groupings import Grouping
@@ -44,6 +44,26 @@ def test_payout_jobs_receive_every_version_with_the_right_bands():
         assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
         seen.update(report.faults)
     assert OPERATIONS - seen.keys() == set()
+
+
+def reviewed_runs():
+    return (simulate(seed, theme=theme) for seed, theme in ((954, "finals"), (951, "deadlines")))
+
+
+def test_feed_omits_held_windows_until_an_approval_arrives():
+    seen = Counter()
+    for report in reviewed_runs():
+        assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
+        seen.update(report.faults)
+    assert all(
+        seen[each]
+        for each in ("approve done", "released by time", "held version omitted", "partition")
+    ), seen
+
+
+def test_feed_that_lists_a_held_window_is_detected(monkeypatch):
+    monkeypatch.setattr(Final, "is_released", lambda *_: True)
+    assert any("lists the held" in str(report.problems) for report in reviewed_runs())
 
 
 def percent_rounded_up(band, rank, total, contains=Band.contains):

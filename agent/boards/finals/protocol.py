@@ -20,6 +20,9 @@ proposed certificate, never thaws, and a majority of votes certifies (agent/fina
 An operator's *override* starts another version, without unreachable agents or with late entries.
 The remaining agents repeat steps 2 to 4, and the previous version is served until they finish.
 
+The certificates of a board with `review` are *held*: the feed omits the window until an approval
+mark exists. Marks are never deleted, so a released window stays released.
+
 On a sharded ring only shard 0 has these cells, and its standings are those of all shards
 (agent/finals/parts.py). Its overrides and certificates have the kinds w and W, because older
 versions used o and Z for the rows of a single shard (agent/finals/conversion).
@@ -30,6 +33,7 @@ versions used o and Z for the rows of a single shard (agent/finals/conversion).
     Z version agent      (1, ms, `Certificate.packed`)
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
                          agents store and forward this mark, and skip it as unreadable
+    Z version +          (1, ms, empty): this version and all later ones are released
     W version =          (1, ms, empty): since then, every shard has the entries of the agents that
                          this version excludes
     w 0 !                (1, 0, empty): the window's per-shard certificates have been converted
@@ -56,6 +60,7 @@ from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name
 from agent.crdt.space import MARKS_SPACE
+from agent.durations import DURATION, parse_duration
 from agent.errors import Refused
 from agent.limits import BODY_BYTES_MAX
 
@@ -64,6 +69,7 @@ HASH_BYTES = 32
 VERSION_BYTES = 4
 OMITTED = "!"  # never part of an agent name
 RETURNED = "="
+APPROVED = "+"
 KNOWN_BYTES = 4  # of each hash that an override knew
 KNOWN_MAX = 16
 SHARDED_KINDS: dict[int, Kind] = {
@@ -112,6 +118,7 @@ class Certificate(NamedTuple):
     agents: the required agents, or their number if the names do not fit into the cell.
     score_format: how to show the rows' scores, also after the board has changed.
     absent: the unreachable agents that a deadline excluded. None unless it was proposed as a vote.
+    review: the board's option when the window was first certified.
     """
 
     version: int
@@ -120,6 +127,7 @@ class Certificate(NamedTuple):
     agents: tuple[str, ...] | int
     score_format: ScoreFormat = INTEGERS
     absent: tuple[str, ...] | None = None
+    review: str | None = None
 
     @property
     def identity(self) -> tuple[int, bytes]:
@@ -130,7 +138,15 @@ class Certificate(NamedTuple):
         """The body of its cell. Only the names in `absent` can make it exceed `bytes_max`."""
         score_format = None if self.score_format.plain else msgspec.to_builtins(self.score_format)
         # Older versions stored a shard's sort order in the fourth field.
-        fields = [self.hash, self.members, self.agents, None, score_format, self.absent]
+        fields = [
+            self.hash,
+            self.members,
+            self.agents,
+            None,
+            score_format,
+            self.absent,
+            self.review,
+        ]
         while fields[-1] is None:
             fields.pop()
         data: bytes = msgpack.packb(fields)
@@ -160,13 +176,16 @@ class FrozenCopy(NamedTuple):
     hash: bytes
     score_format: ScoreFormat = INTEGERS
     agents: tuple[str, ...] | int | None = None
+    review: str | None = None
 
 
 def frozen_body(digest: bytes, copy: FrozenCopy) -> bytes:
-    """The body of a frozen mark: the digest, a map of the format and the agents, and the hash."""
+    """The body of a frozen mark: the digest, a map of the copy's other fields, and the hash."""
     fields = {} if copy.score_format.plain else msgspec.to_builtins(copy.score_format)
     if copy.agents is not None:
         fields["agents"] = copy.agents
+    if copy.review is not None:
+        fields["review"] = copy.review
     mark = digest + (msgspec.msgpack.encode(fields) if fields else b"") + copy.hash
     if len(mark) > BODY_BYTES_MAX and isinstance(copy.agents, tuple):
         return frozen_body(digest, copy._replace(agents=len(copy.agents)))
@@ -177,8 +196,9 @@ def frozen_copy(mark: bytes) -> FrozenCopy:
     """Decode a `frozen_body`."""
     fields = body.unpack(mark[DIGEST_BYTES:-HASH_BYTES])
     agents = fields.pop("agents", None) if isinstance(fields, dict) else None
+    review = fields.pop("review", None) if isinstance(fields, dict) else None
     named = _agents_in(agents) if isinstance(agents, list | int) else None
-    return FrozenCopy(mark[-HASH_BYTES:], _format_in(fields), named)
+    return FrozenCopy(mark[-HASH_BYTES:], _format_in(fields), named, review)
 
 
 def vote_body(digest: bytes, certificate: Certificate) -> bytes:
@@ -217,6 +237,7 @@ class Final:
     overrides, certificates: by (version, agent); a certificate comes with its agent's time in ms.
     omissions: (version, agent) for each agent with entries that a version omits.
     returns: by version, since when all shards have the entries of the agents that it excludes.
+    approvals: the versions that were approved, or released by time.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     """
 
@@ -226,6 +247,7 @@ class Final:
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
     omissions: set[tuple[int, str]] = field(default_factory=set)
     returns: dict[int, int] = field(default_factory=dict)
+    approvals: set[int] = field(default_factory=set)
     absent: tuple[str, ...] = ()
 
     def take(self, slot: bytes, value: Value) -> None:
@@ -251,6 +273,8 @@ class Final:
                     )
         elif name.startswith(OMITTED):
             self.omissions.add((version, name.removeprefix(OMITTED)))
+        elif name == APPROVED:
+            self.approvals.add(version)
         elif name == RETURNED:
             self.returns[version] = minor
         elif (certificate := _certificate_in(version, content)) is not None:
@@ -289,6 +313,29 @@ class Final:
             if version in (None, certificate.version)
         ]
         return max(certificates, default=None, key=lambda its: (its.identity, its.packed()))
+
+    def is_released(self, version: int) -> bool:
+        """Whether the feed lists a version. An approval does not release the versions before it."""
+        return any(each <= version for each in self.approvals) or any(
+            its.review is None for _, its in self.certificates.values()
+        )
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the window is certified, and waits for its review."""
+        return self.in_force is not None and not self.is_released(self.in_force.version)
+
+    @property
+    def release_ms(self) -> int | None:
+        """When the review of a held window ends; None if it is not held, or needs an approval."""
+        review = self.in_force.review if self.in_force and self.is_held else None
+        if review is None or not DURATION.fullmatch(review):
+            return None
+        return min(ms for ms, _ in self.certificates.values()) + parse_duration(review, "review")
+
+    def review_of_next(self, definition: Definition) -> str | None:
+        """The `review` of the next certificate. A revision keeps the window's."""
+        return definition.review if self.in_force is None else self.in_force.review
 
     @property
     def conflict(self) -> bool:
@@ -508,7 +555,9 @@ def _certificate_in(version: int, content: object) -> Certificate | None:
     match content:
         case [bytes(hash_), int(members), list() | int() as agents, *more] if 0 <= members < 2**53:
             score_format, absent = _format_in(*more[1:2]), _absent_in(more)
-            return Certificate(version, hash_, members, _agents_in(agents), score_format, absent)
+            review = next((each for each in more[3:4] if isinstance(each, str)), None)
+            named = _agents_in(agents)
+            return Certificate(version, hash_, members, named, score_format, absent, review)
     return None
 
 
@@ -564,6 +613,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     is_sharded: bool = False,
     base: tuple[bytes, bool] | None = None,
     keeps_totals: bool = False,
+    review: str | None = None,
 ) -> bytes:
     """The 32-byte digest of everything that a list depends on.
 
@@ -582,6 +632,8 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         fields.append(rewards.packed())
     if is_sharded:
         fields.append(True)
+    if review is not None:
+        fields.append(review)
     if base is not None:
         fields.append((*base, True) if keeps_totals else base)
     elif hidden and rewards is not None and rewards.leagues:

@@ -64,6 +64,7 @@ class FullDefinition(msgspec.Struct):
     groups: list[Grouping] | UnsetType = UNSET
     add: AddRange | UnsetType = UNSET
     public: bool | UnsetType = UNSET
+    review: str | UnsetType = UNSET
 
 
 class EffectiveRange(msgspec.Struct):
@@ -207,6 +208,7 @@ def full(definition: Definition) -> FullDefinition:
         groups=definition.groups or UNSET,
         add=definition.add or UNSET,
         public=definition.public or UNSET,
+        review=definition.review or UNSET,
     )
 
 

@@ -23,7 +23,7 @@ from agent.service.finals.lookup import board_of, check_converted
 from agent.service.finals.names import SEPARATOR, certified_as, name_of, prefix_of
 from agent.service.services import Services
 from agent.store.lists.feed import FeedEntry, append, feed_id, is_listed
-from agent.store.lists.marks import certified_spaces, certified_versions, final_in
+from agent.store.lists.marks import certified_spaces, final_in, released_versions
 from agent.store.snapshot import SqliteSnapshot
 
 
@@ -82,6 +82,7 @@ async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
 
     A cursor never skips an item. In another region or after a restore it may repeat some, so
     deduplicate by `id` and `hash`. A token that is restricted to some boards must set `board`.
+    Windows that are held for review are omitted.
     """
     services, board = context.services, request.board
     if board is None:
@@ -112,9 +113,7 @@ async def _update(services: Services, progress: _Progress) -> None:
 
 def _unlisted(spaces: list[bytes] | None, snapshot: SqliteSnapshot) -> list[FeedEntry]:
     """The versions that the feed lacks. The order of certification is similar in all regions."""
-    first_ms = certified_versions(
-        snapshot, certified_spaces(snapshot) if spaces is None else spaces
-    )
+    first_ms = released_versions(snapshot, certified_spaces(snapshot) if spaces is None else spaces)
     entries = []
     for space, version in sorted(first_ms, key=lambda each: (first_ms[each], each)):
         if not is_listed(snapshot.connection, id_ := feed_id(space, version)):

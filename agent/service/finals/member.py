@@ -49,7 +49,7 @@ class FinalMemberAnswer(msgspec.Struct):
     tier, move: present if `group` is a league.
     groups: its certified rank in each of its groups, if the board had groupings.
     banned: present and true if the member is now banned or disqualified; the row does not change.
-    rank_uncertain, conflict: as in a page of the standings.
+    rank_uncertain, conflict, held: as in a page of the standings.
     """
 
     board: str
@@ -71,6 +71,7 @@ class FinalMemberAnswer(msgspec.Struct):
     rank_uncertain: bool | UnsetType = UNSET
     tier: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
+    held: bool | UnsetType = UNSET
 
 
 class ShowFinalMember(FinalRequest, kw_only=True):
@@ -91,6 +92,7 @@ class _Version(NamedTuple):
     requested: RequestedFinal
     certificate: Certificate
     has_conflict: bool
+    is_held: bool
     catalog: Catalog
     revision: Revision
 
@@ -135,7 +137,8 @@ async def _version_of(services: Services, request: ShowFinalMember) -> _Version:
     if version is None or version.catalog is not catalog or version.revision != revision:
         requested = await find_named(services, key[0])
         certificate = await certificate_of(services, requested, request.version)
-        version = _Version(requested, certificate, requested.final.conflict, catalog, revision)
+        final = requested.final
+        version = _Version(requested, certificate, final.conflict, final.is_held, catalog, revision)
         cache[key] = version
     return version
 
@@ -163,6 +166,7 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
         version=certificate.version,
         hash=certificate.hash.hex(),
         conflict=version.has_conflict,
+        held=version.is_held or UNSET,
         member=request.member,
         rank=row.rank,
         total=total,

@@ -28,6 +28,7 @@ from agent.service.finals.certificates import (
 from agent.service.finals.groups import requested_group
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import TAG_SEPARATOR, VersionRequest, find_version, is_cached
+from agent.service.finals.review import needs_revision
 from agent.store.lists.list_file import ListReader
 
 
@@ -68,6 +69,9 @@ class FinalAnswer(msgspec.Struct):
     late: the number of members whose live score differs from the current final standings.
     total: the number of rows, in `group` if one was requested. Ranks are then within that group.
     rewards: present if the board had bands or groupings.
+    held: present and true while the window waits for its review. Pay no prizes yet.
+    release_at: present if a held window is released at that time, unless it needs a revision.
+    needs_revision: present and true if the current version has a disqualified member.
     """
 
     board: str
@@ -83,6 +87,9 @@ class FinalAnswer(msgspec.Struct):
     entries: list[FinalEntry]
     group: str | UnsetType = UNSET
     rewards: Rewards | UnsetType = UNSET
+    held: bool | UnsetType = UNSET
+    release_at: str | UnsetType = UNSET
+    needs_revision: bool | UnsetType = UNSET
 
 
 class ShowFinal(VersionRequest):
@@ -125,6 +132,9 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         total=0,
         entries=[],
         group=request.group or UNSET,
+        held=final.is_held or UNSET,
+        release_at=time_text(final.release_ms) or UNSET,
+        needs_revision=await needs_revision(services, requested) or UNSET,
     )
 
     def read(reader: ListReader) -> None:
@@ -165,9 +175,11 @@ def _tag_of(page: FinalAnswer) -> str:
         page.conflict,
         page.late,
         page.pending,
+        page.held is True,
+        page.needs_revision is True,
         [each.hash for each in page.history],
     )
-    if not any(changes[:4]) and all(
+    if not any(changes[:-1]) and all(
         each.version < page.certificate.version for each in page.history
     ):
         return page.certificate.hash

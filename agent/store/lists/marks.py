@@ -45,12 +45,14 @@ def certified_spaces(snapshot: SqliteSnapshot, prefix: bytes = b"") -> list[byte
     return snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix)
 
 
-def certified_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple[bytes, int], int]:
-    """By window and version, the time of its first certificate."""
+def released_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple[bytes, int], int]:
+    """The versions that belong in the feed, by window, each with its first certificate's time."""
     first_ms: dict[tuple[bytes, int], int] = {}
     for space in spaces:
-        for (version, _), (at_ms, _) in final_in(snapshot, space).certificates.items():
-            first_ms[space, version] = min(at_ms, first_ms.get((space, version), at_ms))
+        final = final_in(snapshot, space)
+        for (version, _), (at_ms, _) in final.certificates.items():
+            if final.is_released(version):
+                first_ms[space, version] = min(at_ms, first_ms.get((space, version), at_ms))
     return first_ms
 
 

@@ -16,6 +16,7 @@ from tallyring.finals import (
     FinalResult,
     Finals,
     LateChanges,
+    Review,
     Revision,
     final_page,
 )
@@ -147,6 +148,19 @@ class FinalMethods(BaseClient):
             if not (changes := response.get("changes")) or changes["ready"]:
                 return answer(Revision, response)
             query["comparison"] = changes["id"]
+
+    async def reviews(self, *, board: str | None = None) -> list[Review]:
+        """The certified windows that are held for review or need a revision."""
+        response = await self._get({"board": board}, "finals", "review")
+        return [answer(Review, each) for each in response["windows"]]
+
+    async def approve(
+        self, board: str, window: str, reviewed_hash: str, *, generation: int | None = None
+    ) -> Review:
+        """Release a held window, or raise FinalChanged. It needs the admin scope."""
+        path, body = path_of("boards", board, "windows", window, "approve"), {"hash": reviewed_hash}
+        query = {"generation": generation}
+        return answer(Review, await self.request("POST", path, body, query, repeatable=True))
 
     async def late_changes(
         self,

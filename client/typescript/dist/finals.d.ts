@@ -1,4 +1,4 @@
-// Made by `make typescript` from e7478003a9d8c200
+// Made by `make typescript` from 42116def7b6ab00c
 import { type FinalResult, type Store } from "./consumer.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
@@ -7,6 +7,7 @@ export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];
 export type Finals = Schemas["FinalsAnswer"];
 export type LateChanges<S = number> = Scored<Schemas["LateAnswer"], S>;
+export type Review = Schemas["ReviewAnswer"];
 export type Revision<S = number> = Scored<Schemas["OverrideAnswer"], S>;
 /** Selects a group and a version of final standings; by default all members and the current one. */
 export type FinalReading = {
@@ -57,6 +58,14 @@ export declare class FinalMethods extends ReadMethods {
         currentRules?: boolean;
         expect?: string;
     }): Promise<Revision<S>>;
+    /** The certified windows that are held for review or need a revision. */
+    reviews(query?: {
+        board?: string;
+    }): Promise<Review[]>;
+    /** Release a held window, or throw `final_changed` if `hash` is outdated. It needs the admin scope. */
+    approve(board: string, window: string, hash: string, query?: {
+        generation?: number;
+    }): Promise<Review>;
     /** The members whose score changed after certification, and those who are banned now. */
     lateChanges<S = number>(board: string, window: string, query?: {
         limit?: number;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from e7478003a9d8c200
+// Made by `make typescript` from 42116def7b6ab00c
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -61,6 +61,15 @@ export class FinalMethods extends ReadMethods {
                 return response;
             comparison = response.changes.id;
         }
+    }
+    /** The certified windows that are held for review or need a revision. */
+    async reviews(query = {}) {
+        return (await this.request("GET", path("finals", "review"), { query })).windows;
+    }
+    /** Release a held window, or throw `final_changed` if `hash` is outdated. It needs the admin scope. */
+    async approve(board, window, hash, query = {}) {
+        const where = path("boards", board, "windows", window, "approve");
+        return this.request("POST", where, { body: { hash }, query, repeatable: true });
     }
     /** The members whose score changed after certification, and those who are banned now. */
     async lateChanges(board, window, query = {}) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a967104ec71ff34e
+// Made by `make typescript` from 220f0ea9a76ea388
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -15,7 +15,7 @@ export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
-export type { Revision } from "./finals.js";
+export type { Review, Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";

@@ -11,6 +11,7 @@ export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];
 export type Finals = Schemas["FinalsAnswer"];
 export type LateChanges<S = number> = Scored<Schemas["LateAnswer"], S>;
+export type Review = Schemas["ReviewAnswer"];
 export type Revision<S = number> = Scored<Schemas["OverrideAnswer"], S>;
 /** Selects a group and a version of final standings; by default all members and the current one. */
 export type FinalReading = {
@@ -102,6 +103,22 @@ export class FinalMethods extends ReadMethods {
       if (response.changes?.ready !== false) return response;
       comparison = response.changes.id;
     }
+  }
+
+  /** The certified windows that are held for review or need a revision. */
+  async reviews(query: { board?: string } = {}): Promise<Review[]> {
+    return (await this.request("GET", path("finals", "review"), { query })).windows;
+  }
+
+  /** Release a held window, or throw `final_changed` if `hash` is outdated. It needs the admin scope. */
+  async approve(
+    board: string,
+    window: string,
+    hash: string,
+    query: { generation?: number } = {},
+  ): Promise<Review> {
+    const where = path("boards", board, "windows", window, "approve");
+    return this.request("POST", where, { body: { hash }, query, repeatable: true });
   }
 
   /** The members whose score changed after certification, and those who are banned now. */

@@ -127,6 +127,9 @@ test("final standings", async () => {
   assert.deepEqual(listed.map((row) => [row.member, row.window]), [["ann", window]]);
   assert.deepEqual(await all(game.disqualifications({ member: "cy" })), []);
   assert.equal((await game.revise("b", window, { dryRun: true })).changes.leaves, 2);
+  const [review] = await game.reviews({ board: "b" });
+  assert.equal(review.needs_revision, true);
+  assert.equal((await game.approve("b", window, review.hash)).held, false);
   assert.equal((await game.reinstate("b", window, "ann")).hidden, false);
 });
 

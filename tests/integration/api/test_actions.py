@@ -221,6 +221,8 @@ async def use_finals(call):
     assert b"".join([chunk async for chunk in export.lines]).count(b"\n") == 4
     assert FAR.encode() in (await call("read_export_chunk", **day, shard=0)).lines
     assert (await call("list_pending_finals")).windows == []
+    assert (await call("list_reviews")).windows == []
+    assert not (await call("approve_final", **day, approval={"hash": final.tag})).held
     assert (await call("certify_window", **day, options={"revise": True})).version == 1
     assert (await call("show_keys")).keys[0].signs
 

@@ -144,6 +144,8 @@ def finals(game):
     (listed,) = game.disqualifications(board="b", window="previous:day")
     assert (listed.member, listed.window, listed.reason) == ("ann", DAY, "bot")
     assert game.revise("b", DAY, dry_run=True).changes.leaves == 2
+    (review,) = game.reviews(board="b")
+    assert (review.needs_revision, game.approve("b", DAY, review.hash).held) == (True, False)
     assert not game.reinstate("b", DAY, "ann").hidden
 
 

@@ -51,6 +51,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["final", "show", "laps", DAY],
             ["final", "late", "laps", DAY],
             ["finals"],
+            ["approve", "laps", DAY],
             ["jumps", "laps"],
             ["among", "laps", "ann", "bob"],
             ["groups", "wins", "clan"],
