@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -17,7 +18,7 @@ from redis.asyncio import Redis
 from agent.boards.windows.record_buckets import keys_space
 from agent.boards.windows.routing import WindowRouting
 from agent.crdt import idempotency_record
-from agent.crdt.cell import Row, row_of
+from agent.crdt.cell import Row, Value, row_of
 from agent.crdt.idempotency_record import Effect, IdempotencyRecord
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
 from agent.ranks.keys import Keys
@@ -181,20 +182,24 @@ def _rows(players: range, keys: int, at_ms: int, database: Path, owns: Owns) -> 
     board = state.catalog.board(BOARD)
     routes = WindowRouting(board.counted, state.marks, state.agent, at_ms).at(at_ms).open
     inc, seq = state.inc, state.seq + 1
-    names = [requests.member(number).encode() for number in players]
-    effects = tuple(Effect(route.shape, route.window, 1, 100, at_ms) for route in routes)
-    record = IdempotencyRecord(state.hlc, at_ms, bytes(8), board.generation, effects)
-    space, value = keys_space(BOARD, at_ms, board.generation), idempotency_record.pack(record)
+    scores = {requests.member(n).encode(): 1 + n * SCORE_STEP % SCORES for n in players}
+    space = keys_space(BOARD, at_ms, board.generation)
+
+    @cache
+    def record_of(score: int) -> Value:
+        """Peers derive slots from a record, so it must name the values that are stored here."""
+        effects = tuple(Effect(route.shape, route.window, 1, score, at_ms) for route in routes)
+        record = IdempotencyRecord(state.hlc, at_ms, bytes(8), board.generation, effects)
+        return idempotency_record.pack(record)
+
     for first in range(0, keys, len(players)):
         slot = slot_of_key(Kind.RECORD, b"old-%012d" % first, inc)
-        keyed = filter(owns, names[: keys - first])
-        yield from (row_of((space, name, slot, *value, inc, seq)) for name in keyed)
+        for name in filter(owns, islice(scores, keys - first)):
+            yield row_of((space, name, slot, *record_of(scores[name]), inc, seq))
     slot = slot_of_replica(Kind.UP, inc)
     for route in routes:
-        for number, name in zip(players, names, strict=True):
-            if owns(name):
-                score = 1 + number * SCORE_STEP % SCORES
-                yield row_of((route.space, name, slot, score, at_ms, b"", inc, seq))
+        for name in filter(owns, scores):
+            yield row_of((route.space, name, slot, scores[name], at_ms, b"", inc, seq))
 
 
 @dataclass(slots=True)
