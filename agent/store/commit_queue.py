@@ -43,9 +43,6 @@ COUNTED_BESIDE_COST_MIN = 1_000
 # fewer entries than this are therefore kept apart by a gap that grows with the reads per second.
 GATHERED_COST_MAX = 16
 GAP_PER_READ_S, GAP_S_MIN, GAP_S_MAX = 30e-6, 0.001, 0.02
-# Under many requests of any kind they also wait for other concurrent writers, until this many share
-# the commit. Waiting for more would save little, and tie each writer to the slowest.
-GAP_PER_REQUEST_S, GATHERED_WRITERS_MAX = 100e-6, 4
 COST_PER_S = 20_000  # about how much is done in a second: for Retry-After
 
 
@@ -64,10 +61,9 @@ class Receipt(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True, eq=False)
 class _Lane:
-    """A queue of operations. `count` and `cost` cover the waiting ones and those in the batch."""
+    """A queue of operations; `cost` is that of the waiting ones and of those in the batch."""
 
     waiting: deque[_Waiting] = field(default_factory=deque)
-    count: int = 0
     cost: int = 0
 
 
@@ -116,7 +112,6 @@ class CommitQueue:
         self._thread_is_busy = False  # a batch is with the thread, or about to be
         self._handed_s = 0.0  # when the thread got its last batch
         self._gathering: asyncio.TimerHandle | None = None
-        self._writers = 1  # the most small requests in flight at once since a gap last expired
         self._closed = False
         self._revisions = 0  # submitted, and not yet published
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -182,47 +177,33 @@ class CommitQueue:
         loop = self._loop
         assert loop is not None
         answer: asyncio.Future[Receipt] = loop.create_future()
-        lane.count += 1
         lane.cost += cost
-        self._writers = max(self._writers, self._small.count)
         self._revisions += operation.is_revision
         lane.waiting.append(_Waiting(operation, answer, cost, lane))
         if not self._thread_is_busy:
             self._thread_is_busy = True
             loop.call_soon(self._hand_over)
-        elif self._gathering is not None and not self._gathering_s():
+        elif self._gathering is not None and not self._is_small():
             self._gathering.cancel()
             self._gathering = None
             loop.call_soon(self._hand_over)
         return await answer
 
-    def _gathering_s(self) -> float:
-        """How much longer a few small writes should wait for more; 0 if anything else waits.
-
-        Clients that await each response cannot send more, so without reads the wait ends once all
-        of them have arrived. A single such client never waits.
-        """
-        small = self._small
-        if self._large.waiting or self._internal.waiting or not 0 < small.cost < GATHERED_COST_MAX:
-            return 0.0
-        now_s = time.monotonic()
-        gap_s = GAP_PER_READ_S * pace.reads.per_s(now_s)
-        if small.count < min(self._writers, GATHERED_WRITERS_MAX):
-            gap_s = max(gap_s, GAP_PER_REQUEST_S * pace.requests.per_s(now_s))
-        wait_s = self._handed_s + min(GAP_S_MAX, gap_s) - now_s
-        return wait_s if wait_s > GAP_S_MIN else 0.0
+    def _is_small(self) -> bool:
+        """Whether only a few entries of clients wait."""
+        if self._large.waiting or self._internal.waiting or not self._small.waiting:
+            return False
+        return self._small.cost < GATHERED_COST_MAX
 
     def _hand_over(self) -> None:
         """Give the thread a batch, unless a few small writes should wait for more."""
         assert self._loop is not None
-        if wait_s := self._gathering_s():
-            self._gathering = self._loop.call_later(wait_s, self._end_gap)
+        now_s = time.monotonic()
+        gap_s = min(GAP_S_MAX, GAP_PER_READ_S * pace.reads.per_s(now_s))
+        if (wait_s := self._handed_s + gap_s - now_s) > GAP_S_MIN and self._is_small():
+            self._gathering = self._loop.call_later(wait_s, self._give_batch)
         else:
             self._give_batch()
-
-    def _end_gap(self) -> None:
-        self._writers = self._small.count
-        self._give_batch()
 
     def _give_batch(self) -> None:
         """Give the thread a batch from the lane whose turn it is."""
@@ -263,7 +244,6 @@ class CommitQueue:
     def _publish(self, batch: list[_Waiting], commit: Commit) -> None:
         """Make a commit visible, notify the listeners, answer: in this order, on the event loop."""
         for item in batch:
-            item.lane.count -= 1
             item.lane.cost -= item.cost
             self._revisions -= item.operation.is_revision
         self._hand_over()
