@@ -22,7 +22,8 @@ TROPHY_BOARD = BoardSpec(
 )
 COUNTRIES = ("DE", "BR", "JP", "NG", "US")
 TROPHIES = (20, 40)  # for one win
-EARLIER_TROPHIES = (200, 1_500)  # won per earlier day, so that the all-time ranking has a history
+EARLIER_TROPHIES = (900, 2_200)  # won per earlier day; too close together for a sudden jump
+CHEATED_TROPHIES = 25_000  # by yesterday's winner
 BANDS = ({"name": "gold", "top": 3}, {"name": "silver", "top_percent": 25})
 TIERS = (
     {"name": "minor", "promote": 3},
@@ -57,10 +58,13 @@ async def start_league(url: str, players: Sequence[str]) -> str:
         for days in (2, 1)
         for player in players
     ]
+    max(entries[len(players) :], key=lambda entry: entry["add"])["add"] = CHEATED_TROPHIES
     entries += [win(players, player, now_ms) for player in players]
     board = f"{url}/v1/boards/trophies"
     async with aiohttp.ClientSession(raise_for_status=True) as session:
-        await session.patch(board, json={"bands": BANDS, "groups": GROUPINGS[:1]})
+        await session.patch(
+            board, json={"bands": BANDS, "groups": GROUPINGS[:1], "review": "manual"}
+        )
         await session.post(f"{board}/entries", json={"entries": entries})
         windows = [{"name": "all"}, {"name": "day", "grace": "0s"}]
         await session.patch(board, json={"windows": windows, "groups": GROUPINGS})
@@ -70,10 +74,13 @@ async def start_league(url: str, players: Sequence[str]) -> str:
 async def until_complete(url: str, players: Sequence[str], yesterday: str) -> None:
     """Wait until a region serves yesterday's rewards, and each player's name and seat of today.
 
+    The day before is then approved, so that only yesterday is held.
+
     Raises:
         RingError: it does not after COMPLETE_S.
     """
-    today = f"day:{date.fromisoformat(yesterday.removeprefix('day:')) + timedelta(days=1)}"
+    day = date.fromisoformat(yesterday.removeprefix("day:"))
+    today = f"day:{day + timedelta(days=1)}"
     paths = [f"entries/{player}?window={today}&group=league&profiles=true" for player in players]
     paths += [f"windows/{yesterday}/final/{players[0]}?profiles=true"]
     deadline_s = time.monotonic() + COMPLETE_S
@@ -83,6 +90,11 @@ async def until_complete(url: str, players: Sequence[str], yesterday: str) -> No
                 if time.monotonic() > deadline_s:
                     raise RingError(f"{url} lacks sample data after {COMPLETE_S:.0f} s: {path}")
                 await asyncio.sleep(POLL_S)
+        earlier = f"{url}/v1/boards/trophies/windows/day:{day - timedelta(days=1)}"
+        async with session.get(f"{earlier}/final?limit=1") as response:
+            certificate = (await response.json()).get("certificate")
+        if certificate:
+            await session.post(f"{earlier}/approve", json={"hash": certificate["hash"]})
 
 
 async def _has_named_row(session: aiohttp.ClientSession, url: str) -> bool:

@@ -14,6 +14,7 @@ import { Outliers } from "./outliers.js";
 import { Card, ForGood, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
+import { Review } from "./review.js";
 import {
   COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, nounOf, plural, windowWords,
 } from "./words.js";
@@ -41,7 +42,7 @@ function selected(requested, { windows }, listed) {
 export function Board({ name, options, caller }) {
   const { data, problem, reload } = usePolled(() => loadBoard(name), everyMs, name);
   const [edits, setEdits] = useState(0);
-  const disqualifyCard = useRef();
+  const [reviewArticle, jumpsCard, disqualifyCard, revisionCard] = [useRef(), useRef(), useRef(), useRef()];
   if (!data) return html`<h1>${name}</h1><${ProblemBox} problem=${problem} />`;
   const { board, tag, windows } = data;
   const { definition } = board;
@@ -73,6 +74,27 @@ export function Board({ name, options, caller }) {
   if (member) View = final ? CertifiedResult : Around;
   // Divisions are formed anew in each window, so only the grouping carries over.
   const chooseWindow = (event) => show({ window: event.target.value, version: "", group: choice.split(":")[0] });
+  const openRevision = () => openCard(revisionCard);
+  const started = () => {
+    changed();
+    if (!final) return;
+    if (member) find(""); // it may have left
+    for (const card of [jumpsCard, disqualifyCard, revisionCard]) card.current.open = false;
+    reviewArticle.current?.scrollIntoView();
+  };
+  const steps = html`
+    ${(final || closesAt) && html`<${Card} key="jumps" cardRef=${jumpsCard} title="Sudden jumps">
+      <${Jumps} key=${window} view=${view} stamp=${stamp} disqualify=${mayChange && disqualify} /><//>`}
+    ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" cardRef=${disqualifyCard}
+      title="Disqualify or reinstate">
+      ${member
+        ? html`<${Disqualification} key=${`${window} ${member}`} view=${view} member=${member}
+            changed=${changed} openRevision=${final && openRevision} />`
+        : html`<${PlayerSearch} label=${`ID of the ${noun}`} find=${find} />`}<//>`}
+    ${mayChange && (final || waitsFor) && html`<${Card} key=${`certify ${window} ${final?.version}`} cardRef=${revisionCard}
+      title=${final ? "Revise the final standings" : "Certify without a region"}>
+      <${Certification} view=${view} isFinal=${Boolean(final)} isPending=${Boolean(waitsFor)} stamp=${stamp}
+        changed=${started} /><//>`}`;
   return html`
     <p class="back"><a href="#/boards">← all boards</a></p>
     <h1>${name}</h1>
@@ -97,23 +119,16 @@ export function Board({ name, options, caller }) {
     ${version && Number(version) < final.version && html`<article class="problem" role="status">
       Version ${version} was replaced. <a href=${boardLink(name, { window, group, member })}>Show the current version</a>
     </article>`}
+    ${final && !version && html`<${Review} key=${`review ${window}`} view=${view} stamp=${stamp} changed=${changed}
+      hash=${final.hash} reloadBoard=${reload} articleRef=${reviewArticle}
+      openJumps=${() => openCard(jumpsCard)} openRevision=${mayChange && openRevision} />`}
+    ${final && steps}
     <${View} key=${`${window} ${member} ${group} ${version} ${stamp}`} view=${view} member=${member} stage=${state}
       disqualify=${mayChange && disqualify} />
     ${member && html`<p><button class="quiet" onClick=${() => show({ member: "" })}>← top ranks</button></p>`}
     ${leaguesOf(definition).map((league) => html`<${Card} key=${`league ${league.name}`} title=${`Tiers of ${league.name}`}>
       <${Tiers} view=${view} league=${league} /><//>`)}
-    ${(final || closesAt) && html`<${Card} key="jumps" title="Sudden jumps">
-      <${Jumps} key=${window} view=${view} stamp=${stamp} disqualify=${mayChange && disqualify} /><//>`}
-    ${mayChange && !window.startsWith("last:") && html`<${Card} key="disqualify" cardRef=${disqualifyCard}
-      title="Disqualify or reinstate">
-      ${member
-        ? html`<${Disqualification} key=${`${window} ${member}`} view=${view} member=${member}
-            isFinal=${Boolean(final)} changed=${changed} />`
-        : html`<${PlayerSearch} label=${`ID of the ${noun}`} find=${find} />`}<//>`}
-    ${mayChange && (final || waitsFor) && html`<${Card} key=${`certify ${window} ${final?.version}`}
-      title=${final ? "Revise the final standings" : "Certify without a region"}>
-      <${Certification} view=${view} isFinal=${Boolean(final)} isPending=${Boolean(waitsFor)} stamp=${stamp}
-        changed=${changed} /><//>`}
+    ${!final && steps}
     ${name !== COUNTERS && html`
       <${Card} title="Outliers"><${Outliers} key=${window} view=${view} /><//>
       <${Card} title=${noun === "player" ? "Compare friends" : `Compare ${noun}s`}>

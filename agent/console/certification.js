@@ -10,6 +10,8 @@ import { capitalized, number, scoreText } from "./words.js";
 
 const EVERY_MS = 600_000; // a preview compares the whole window
 const COMPARING_MS = 500;
+const NAMED_MAX = 5;
+const OUTDATED = { message: "The outcome has changed, so nothing was revised.", hint: "Check the new preview." };
 
 async function certify({ board, window }, options, query = {}) {
   const path = `${pathOf("boards", board, "windows", window, "certify")}?${new URLSearchParams(query)}`;
@@ -39,7 +41,7 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
       await certifyCompared(view, { ...options, reason, expect: preview.changes?.outcome });
     } catch (error) {
       reload();
-      throw error;
+      throw error.code === "final_changed" ? OUTDATED : error;
     }
     changed();
   });
@@ -53,7 +55,7 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
   };
   const toggle = (agent) => setWithout(without.includes(agent) ? without.filter((its) => its !== agent) : [...without, agent]);
   const refusal = isPending && !without.length ? "Select the unreachable agents to see a preview." : preview?.refuses;
-  return html`
+  const rareOptions = html`
     ${agents.current.length > 1 && html`<fieldset>
       <legend>Certify without these agents</legend>
       ${agents.current.map(({ agent, region, contact }) => html`<label key=${agent}>
@@ -62,12 +64,15 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
         ${contact && contact !== "ok" && html` <span class="tag warning">${contact}</span>`}</label>`)}
     </fieldset>`}
     ${isFinal && html`<label><input type="checkbox" checked=${currentRules} onInput=${() => setCurrentRules(!currentRules)} />
-      Apply the board's current ties, bands and groupings</label>`}
+      Apply the board's current ties, bands and groupings</label>`}`;
+  return html`
+    <${ProblemBox} problem=${start.problem ?? reinstate.problem ?? problem} />
+    ${!isFinal && rareOptions}
     ${!preview && !problem && html`<p aria-busy="true">Preparing the preview…</p>`}
     ${preview?.refuses && html`<p role="status">${refusal}</p>`}
     ${preview?.refuses === null && html`
-      <ul>${preview.says.map((text) => html`<li key=${text}>${text}</li>`)}</ul>
-      ${isFinal && html`<${Changes} changes=${preview.changes} noun=${view.noun} reinstate=${reinstate.run} />`}
+      ${isFinal && preview.changes && html`<${Outcome} members=${preview.changes.members} />`}
+      <ul class="note">${preview.says.map((text) => html`<li key=${text}>${text}</li>`)}</ul>
       <form onSubmit=${submit}>
         <label>Reason for version ${preview.version} <input name="reason" maxlength="500" required /></label>
         <div class="buttons">
@@ -75,8 +80,27 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
             ${isFinal ? "Revise" : "Certify"}${preview.without.length > 0 && ` without ${preview.without.join(", ")}`}</button>
           <button type="button" class="quiet" onClick=${reload}>Refresh preview</button>
         </div>
-      </form>`}
-    <${ProblemBox} problem=${start.problem ?? reinstate.problem ?? problem} />`;
+      </form>
+      ${isFinal && html`<${Changes} changes=${preview.changes} noun=${view.noun} reinstate=${reinstate.run} />`}`}
+    ${isFinal && html`<details open=${isPending}><summary>More options</summary>${rareOptions}</details>`}`;
+}
+
+const prizesOf = (result) => (result ? [result, ...Object.values(result.groups)] : [])
+  .flatMap(({ band, move }) => [band, move === "up" && "promotion"]).filter(Boolean);
+const newPrizes = (result, other) => prizesOf(result).filter((prize) => !prizesOf(other).includes(prize));
+
+// Names the best members that leave, and those that gain or lose a band or a promotion.
+function Outcome({ members }) {
+  const line = (title, rows, prizes) => rows.length > 0 && html`<p><strong>${title}:</strong>
+    ${rows.slice(0, NAMED_MAX).map((row, at) => html`${at ? ", " : " "}<${PlayerLink} name=${row.member} />${
+      prizes(row).length > 0 && html` (<bdi>${prizes(row).join(", ")}</bdi>)`}`)}${rows.length > NAMED_MAX && " and more"}</p>`;
+  const falls = ({ before, after }) => before && after && after.rank > before.rank;
+  const gains = (row) => (falls(row) ? [] : newPrizes(row.after, row.before));
+  const losses = (row) => (falls(row) ? newPrizes(row.before, row.after) : []);
+  return html`
+    ${line("Leaves", members.filter((row) => !row.after), (row) => prizesOf(row.before))}
+    ${line("Gains", members.filter((row) => gains(row).length), gains)}
+    ${line("Loses", members.filter((row) => losses(row).length), losses)}`;
 }
 
 const Result = ({ result }) => (result

@@ -85,7 +85,7 @@ function fitsControls(definition) {
 }
 
 function Options({ definition, board, fixed, change }) {
-  const { rule, order, ties, windows, score, add, bands, groups, ...others } = definition;
+  const { rule, order, ties, windows, score, add, bands, groups, review, ...others } = definition;
   const setRule = (value) => {
     const defaults = Object.keys(RULE_DEFAULTS).filter((field) => others[field] === RULE_DEFAULTS[field]);
     change({
@@ -111,6 +111,8 @@ function Options({ definition, board, fixed, change }) {
         set=${(value) => change({ score: value })} />`}
       ${(add || ["sum", "mean"].includes(rule)) && html`<${AddLimits} limits=${add} columns=${others.columns}
         set=${(value) => change({ add: value })} />`}
+      ${rule !== "trend" && html`<${Field} label="Review before payment" value=${review} placeholder="none"
+        pattern="manual|[0-9]+[smhd]" title="manual, or a duration such as 2d" set=${(value) => change({ review: value })} />`}
     </div>
     <${Kept} options=${others} />
     <${WindowFields} windows=${windows ?? NEW.windows} stored=${board?.definition.windows ?? []}

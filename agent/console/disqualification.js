@@ -9,7 +9,8 @@ const EVERY_MS = 10_000;
 export const disqualificationPath = ({ board, window }, member) =>
   pathOf("boards", board, "windows", window, "disqualifications", member);
 
-export function Disqualification({ view, member, isFinal, changed }) {
+// `openRevision` is set if the window is certified.
+export function Disqualification({ view, member, changed, openRevision }) {
   const { board, window, noun } = view;
   const load = () => get(`${pathOf("explain", board, member)}?${new URLSearchParams({ window })}`);
   const { data: explained, problem, reload } = usePolled(load, EVERY_MS);
@@ -28,8 +29,11 @@ export function Disqualification({ view, member, isFinal, changed }) {
     ${disqualification
       ? html`<p role="status"><bdi>${member}</bdi> was disqualified from ${windowWords(window)} by${" "}
             ${disqualification.by} (<${Time} at=${disqualification.since} />)<${Reason} text=${disqualification.reason} /></p>
-          <p><button class="quiet" aria-busy=${change.busy} onClick=${() => change.run("DELETE")}>
-            Reinstate <bdi>${member}</bdi></button></p>`
+          <div class="buttons">
+            ${openRevision && html`<button onClick=${openRevision}>Continue to the revision</button>`}
+            <button class="quiet" aria-busy=${change.busy} onClick=${() => change.run("DELETE")}>
+              Reinstate <bdi>${member}</bdi></button>
+          </div>`
       : html`${score === null
             ? html`<p role="alert"><span class="tag warning">warning</span> <bdi>${member}</bdi> has no score
                 ${" "}in ${windowWords(window)}. Check the ID.</p>`
@@ -39,7 +43,7 @@ export function Disqualification({ view, member, isFinal, changed }) {
             <label>Reason for the disqualification <input name="reason" maxlength="500" required /></label>
             <button class="danger" aria-busy=${change.busy}>Disqualify <bdi>${member}</bdi></button>
           </form>`}
-    ${isFinal && html`<p class="note">The final standings change only when you revise them.</p>`}
+    ${openRevision && html`<p class="note">The final standings change only when you revise them.</p>`}
     <${ProblemBox} problem=${change.problem ?? problem} />`;
 }
 

@@ -4,6 +4,7 @@ import { allBoards } from "./boards.js";
 import { html, useEffect, useRef } from "./html.js";
 import { ProblemBox, Table, Time } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
+import { Reviews } from "./review.js";
 import { boardLink, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -33,13 +34,15 @@ export function Feed({ options, caller }) {
   };
   return html`
     <h1>Final standings</h1>
-    <p>Certified and revised windows, newest first. Payout jobs read the same feed.</p>
+    <p>Windows that wait for you, then the feed that payout jobs read, newest first.</p>
     <div class="fields"><label>Board
       <select value=${board} onChange=${choose}>
         ${seesAll && html`<option value="">all boards</option>`}
         ${boards?.map(({ board: name }) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
     </label></div>
+    ${boards && board !== undefined && html`<${Reviews} board=${board}
+      generations=${new Map(boards.map((each) => [each.board, each.generation]))} />`}
     ${mayListPending(caller) && html`<${Pending} board=${board} />`}
     ${boards && board !== undefined
       ? html`<${Newest} key=${board} board=${board} boards=${boards} />`
@@ -73,7 +76,7 @@ function Newest({ board, boards }) {
     <article>
       ${finals.length
         ? html`<${Table} columns=${columns} rows=${finals} keyOf=${({ id }) => id} stacks />`
-        : html`<p>No window has been certified yet.</p>`}
+        : html`<p>No window has been certified and released yet.</p>`}
       ${finals.length === PAGE && html`<p class="note">Only the newest ${PAGE} are shown.</p>`}
     </article>`;
 }

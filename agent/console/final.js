@@ -4,6 +4,7 @@ import { CsvDownload, fileName, save } from "./csv.js";
 import { html } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
+import { useJumps } from "./review.js";
 import { Ranks } from "./table.js";
 import { Versions, withoutWords } from "./versions.js";
 import { boardLink, number, plural } from "./words.js";
@@ -34,7 +35,9 @@ export function Final({ view, disqualify }) {
   const { group, noun } = view;
   const urlOf = (version) => `${pathOfFinal(view)}?${queryOf({ group, version })}`;
   const load = () => get(`${urlOf(view.version)}&limit=${PAGE}&${paging.query || "offset=0"}`);
-  const { data: page, problem } = usePolled(load, EVERY_MS, paging.query);
+  const { data: loaded, problem } = usePolled(load, EVERY_MS, paging.query);
+  const flagged = new Set(useJumps(view, !view.version).data?.map((row) => row.member));
+  const page = loaded && { ...loaded, entries: loaded.entries.map((row) => ({ ...row, jump: flagged.has(row.member) })) };
   const title = ({ total }) => html`
     Final standings of ${plural(total, noun)}${group && html` in <bdi>${group}</bdi>`}`;
   const actions = page && html`

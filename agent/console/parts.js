@@ -37,9 +37,19 @@ export function Card({ title, cardRef, children }) {
   </details>`;
 }
 
+// Opens a card, and keeps it in view until the user acts.
 export function openCard({ current: details }) {
   details.open = true;
-  details.querySelector("summary").focus();
+  details.querySelector("summary").focus({ preventScroll: true });
+  // Its content loads later, and a short page cannot scroll that far yet.
+  const follower = new ResizeObserver(() => details.scrollIntoView());
+  follower.observe(document.querySelector("main"));
+  const userActs = new AbortController();
+  const stop = () => {
+    follower.disconnect();
+    userActs.abort();
+  };
+  for (const type of ["pointerdown", "keydown", "wheel"]) addEventListener(type, stop, { signal: userActs.signal });
 }
 
 // A change that nobody can undo. Its button comes with what is lost, which `look` finds out.

@@ -45,7 +45,7 @@ export function Ranks({ entries, noun, marked, groupLink, extra }) {
   const groupings = [...new Set(entries.flatMap((row) => Object.keys(row.groups ?? {})))].sort();
   const member = (row) => html`
     ${row.member === null ? "erased" : html`<${PlayerLink} name=${row.member} profile=${row.profile} />`}
-    <${Excluded} row=${row} />`;
+    <${Excluded} row=${row} />${row.jump && !row.banned && html` <span class="tag warning">jump</span>`}`;
   const place = (name) => ({ groups = {} }) => Object.hasOwn(groups, name)
     && html`<${GroupPlace} place=${groups[name]} href=${groupLink(groups[name].group)} />`;
   const columns = [

@@ -106,6 +106,8 @@ See names, a country, Ada's league, and yesterday's certified rewards and moves:
   {tallyring} tier show trophies league ada
   {tallyring} final trophies {finished} --profiles
 
+Yesterday's winner cheated, so look under Finals in the console before you pay.
+
 To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}
 Ctrl-C stops both regions and {rest} their files."""
 

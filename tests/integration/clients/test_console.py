@@ -329,7 +329,9 @@ async def test_a_token_that_may_read_sees_no_buttons_that_write(tmp_path: Path, 
         await expect(page.get_by_role("link", name="other")).to_have_count(0)
         await expect(page.get_by_role("link", name="Ring", exact=True)).to_have_count(0)
         await page.get_by_role("link", name="Finals").click()  # this token must name a board
-        await expect(page.get_by_text("No window has been certified yet.")).to_be_visible()
+        await expect(
+            page.get_by_text("No window has been certified and released yet.")
+        ).to_be_visible()
         await page.goto("about:blank")  # its calls end before the agent does
 
 

@@ -95,6 +95,7 @@ async def test_a_league_shows_tiers_and_moves_and_survives_an_edit(tmp_path, pag
         assert (await definition_of(api, "b"))["groups"] == [league | {"size": 3}, groups[1]]
 
         await api.call("PATCH", "/v1/boards/b", {"bands": [{"name": "newer", "top": 1}]})
+        await page.get_by_text("More options").click()
         await page.get_by_label("Apply the board's current").check()
         await expect(page.get_by_role("row", name="bob changes")).to_contain_text("newer")
         await page.goto("about:blank")

@@ -151,6 +151,9 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         assert "league:minor/" in shell(f"{export}; {division}", ": 6 members")
         assert "ada: minor (by the window" in shell(f"{export}; {tier}", "ada")
         assert shell(f"{export}; {rewards}", "Ada Okafor").count("gold") == 3
+        shell(f"{export}; {rewards}", "is held for review")
+        jumps = rewards.replace("final trophies", "jumps trophies --window")
+        shell(f"{export}; {jumps.removesuffix(' --profiles')}", ": 1 jump of")
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)

@@ -22,7 +22,8 @@ ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
 PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
-(REMOVAL,) = (each.body for each in fences(page("docs/guides/remove-a-cheater.md")))
+REVIEW = fences(page("docs/guides/review-prizes.md"))
+(REMOVAL,) = (each.body for each in REVIEW if each.body.startswith("tallyring disqualify"))
 
 
 def blocks(info):

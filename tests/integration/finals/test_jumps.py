@@ -109,7 +109,7 @@ async def test_single_seasons_follow_each_other(region):  # noqa: F811
 
 async def test_guide_and_moderation(region):  # noqa: F811
     cli = Cli(region.ring["a"])
-    command, output = (each.body for each in fences(page("docs/guides/sudden-jumps.md")))
+    command, output = (each.body for each in fences(page("docs/guides/review-prizes.md"))[1:3])
     await region.board("xp")
     await region.enter("xp", {"eve": 30, "ann": 500})
     assert "no recent certified window" in await cli.says("jumps", "xp")

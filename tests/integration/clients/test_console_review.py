@@ -1,0 +1,95 @@
+"""A held week is reviewed in the console, and the guide's job never pays the cheater."""
+
+import shlex
+
+import pytest
+from playwright.async_api import expect
+
+from tests.integration.clients.test_console import browser, page  # noqa: F401
+from tests.integration.clients.test_console_operations import TABLES_FIT
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.console_rig import CHROMIUM
+from tests.integration.fixtures.history_rig import running_history
+from tests.integration.fixtures.payout_rig import Job
+from tests.unit.documents import fences
+from tests.unit.documents import page as document
+
+pytestmark = [
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+]
+HOLD, *_, APPROVE = (
+    shlex.split(each.body)[1:] for each in fences(document("docs/guides/review-prizes.md"))
+)
+BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}]
+HONEST = {"ann": 600, "bob": 500, "cy": 400, "dee": 300} | {f"p{n}": 100 + n for n in range(25)}
+
+
+async def close_week(region, scores):
+    await region.enter("xp", scores)
+    await region.next_day(7)
+    return (await region.final("a", "xp", "previous:week"))["window"]
+
+
+@pytest.mark.parametrize(("width", "shards"), [(390, 1), (1100, 2)])
+async def test_review_from_a_held_week_to_its_payment(tmp_path, page, width, shards):  # noqa: F811, PLR0915
+    async def press(name):
+        """Click a button that is in view without scrolling."""
+        button = page.get_by_role("button", name=name, exact=True)
+        await expect(button).to_be_in_viewport()
+        await button.click()
+
+    async with running_history(tmp_path, shards) as region:
+        cli, url = Cli(region.ring["a"]), region.urls[0]
+        await region.define("xp", "a", rule="sum", windows=[{"name": "week"}], bands=BANDS)
+        await cli.says(*HOLD)
+        await close_week(region, HONEST | {"eve": 30})
+        await cli.says(*APPROVE)
+        week = await close_week(region, HONEST | {"eve": 9_000})
+        job = Job(tmp_path, url, url, first=week)
+        await job.run()
+        assert job.payments() == []
+
+        await page.set_viewport_size({"width": width, "height": 800})
+        await page.goto(f"{url}/#/finals")
+        await expect(page.locator("tbody tr").first).to_contain_text("held")
+        await page.locator("tbody tr").first.get_by_role("link").click()
+        review = page.get_by_role("article", name="Review")
+        await expect(review).to_contain_text("1 jump to review")
+        await expect(page.get_by_role("rowheader").first).to_have_text("eve jump")
+        await press("Review jumps")
+        await page.locator("details").get_by_role("button", name="Disqualify eve").click()
+        reason = page.get_by_label("Reason for the disqualification")
+        await expect(reason).to_be_in_viewport()
+        await reason.fill("a bot")
+        await page.keyboard.press("Enter")
+        await expect(review).to_contain_text("Revision needed")
+        await press("Continue to the revision")
+        await expect(page.get_by_text("Gains: ann (winner), cy (podium)")).to_be_in_viewport()
+
+        await cli.says("disqualify", "xp", week, "ann")  # by a colleague
+        await page.get_by_label("Reason for version 1").fill("eve used a bot")
+        await press("Revise")
+        await expect(page.get_by_role("alert")).to_contain_text("nothing was revised")
+        await expect(page.get_by_text("Leaves: eve (winner), ann (podium)")).to_be_visible()
+        await cli.says("disqualify", "xp", week, "ann", "--undo")
+        await page.get_by_role("button", name="Refresh preview").click()
+        await expect(page.get_by_text("Gains: ann (winner), cy (podium)")).to_be_visible()
+        await page.get_by_label("Reason for version 1").fill("eve used a bot")
+        await page.keyboard.press("Enter")
+
+        await expect(review).to_contain_text("Ready to approve")
+        await expect(page.get_by_role("rowheader").first).to_have_text("ann")
+        await expect(review.get_by_role("button", name="Reinstate eve")).to_be_in_viewport()
+        await job.run()
+        assert job.payments() == []
+        await press("Approve version 1")
+        await expect(review.get_by_text("Released for payment")).to_be_in_viewport()
+        assert await page.evaluate(TABLES_FIT)
+        await job.run()
+        assert job.payments() == [("ann", 100), ("bob", 20), ("cy", 20)]
+
+        await press("Reinstate eve")
+        await expect(page.get_by_text("Gains: eve (winner)")).to_be_in_viewport()
+        await expect(page.get_by_text("Loses: ann (winner), cy (podium)")).to_be_visible()
+        await page.goto("about:blank")
