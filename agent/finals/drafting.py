@@ -34,7 +34,7 @@ from agent.boards.finals.rows import (
 )
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.steps import CopyStandings
-from agent.replica.features import BAND_TOTALS, SEATS
+from agent.replica.features import SEATS
 from agent.replica.state import State
 from agent.store.lists.list_file import ListReader, Paced
 
@@ -51,7 +51,6 @@ class Draft(NamedTuple):
     hides: whether a member is left out.
     key: for the salts of the rows.
     base: the list that it replaces; None for the first version, or if that list is lost.
-    keeps_totals: whether every agent can read `band_totals`.
     """
 
     placed: BoardWindow
@@ -59,7 +58,6 @@ class Draft(NamedTuple):
     key: bytes
     base: ListReader | None
     current_rules: bool
-    keeps_totals: bool = True
 
     @property
     def order(self) -> Order:
@@ -73,8 +71,7 @@ def draft_of(
 ) -> Draft:
     """A draft with the bans and the key of a state."""
     hides = partial(state.bans.hides, scope=placed.scope)
-    keeps_totals = not state.ring.agents_lacking(BAND_TOTALS)
-    return Draft(placed, hides, state.erased.key or b"", base, current_rules, keeps_totals)
+    return Draft(placed, hides, state.erased.key or b"", base, current_rules)
 
 
 def merged_list(
@@ -152,7 +149,7 @@ class _BandTotals:
     def __init__(self, draft: Draft, rewards: Rewards, pace: Paced) -> None:
         self._names, self._now = rewards.sized_bands(), Counter[Group]()
         self.before = Counter[Group]()
-        if draft.base is None or not draft.keeps_totals or not self._names:
+        if draft.base is None or not self._names:
             return
         sizes = Counter[Group]()
         for row in draft.base.rows():

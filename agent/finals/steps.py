@@ -40,7 +40,6 @@ from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
 from agent.finals.parts import Part, all_agents, are_settled, total_of
 from agent.limits import BODY_BYTES_MAX
-from agent.replica.features import BAND_TOTALS
 from agent.replica.final_marks import SayFinal, is_seated
 from agent.replica.state import State
 
@@ -520,5 +519,4 @@ def digest_now(
         is_sharded=state.shard is not None,
         base=base and (base.hash, final.current_rules),
         review=final.review_of_next(placed.definition),
-        keeps_totals=not state.ring.agents_lacking(BAND_TOTALS),
     )

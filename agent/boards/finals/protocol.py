@@ -612,7 +612,6 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     *,
     is_sharded: bool = False,
     base: tuple[bytes, bool] | None = None,
-    keeps_totals: bool = False,
     review: str | None = None,
 ) -> bytes:
     """The 32-byte digest of everything that a list depends on.
@@ -624,7 +623,6 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         total: the sum of the standings' digests (rows.py).
         is_sharded: the same rows then have another hash than before the first split.
         base: of a revision, the hash of the list that it replaces, and its `current_rules`.
-        keeps_totals: whether a revision may have `band_totals`.
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
@@ -635,7 +633,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     if review is not None:
         fields.append(review)
     if base is not None:
-        fields.append((*base, True) if keeps_totals else base)
+        fields.append((*base, True))  # older versions record no band totals, and must not agree
     elif hidden and rewards is not None and rewards.leagues:
         fields.append(())  # older versions record no vacant seats, and must not agree
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()

@@ -22,7 +22,6 @@ from agent.finals.parts import Part, outdated_agents, stranded
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
-from agent.replica.features import BAND_TOTALS
 from agent.replica.final_marks import OverrideFinal
 from agent.retention.due import has_expired
 from agent.service.answers import answer_from, time_text
@@ -139,7 +138,6 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
     answer.says += _rule_notes(requested, current, override)
     try:
         _check(services, requested, others, override.without, regions, options)
-        _check_bands(services, requested, current, options)
     except Refused as refused:
         if not dry_run:
             raise
@@ -166,20 +164,6 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
         )
     await services.queue.submit(override)
     return answer
-
-
-def _check_bands(
-    services: Services,
-    requested: RequestedFinal,
-    current: ListHeader | None,
-    options: OverrideRequest,
-) -> None:
-    """Reject a revision in which an older agent would take bands from a smaller total."""
-    if current is not None and requested.placed is not None:
-        present = rewards_in(requested.placed.definition)
-        rewards = present if options.current_rules else current.rewards
-        if rewards is not None and rewards.sized_bands():
-            services.queue.state.ring.require(BAND_TOTALS)
 
 
 def _tier_notes(
