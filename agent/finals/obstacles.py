@@ -8,7 +8,7 @@ from agent.boards.finals.blockers import Lack
 from agent.boards.finals.protocol import Final
 from agent.finals.parts import outdated_agents
 from agent.finals.steps import PendingWindow, is_undecided, waits
-from agent.replica.features import SEATS
+from agent.replica.features import BAND_TOTALS, SEATS
 from agent.replica.state import State
 
 LIST_MISSING = (
@@ -33,7 +33,8 @@ def of_wait(space: bytes, window: PendingWindow, final: Final, state: State) -> 
         return ""
     if outdated := outdated_agents(state, window.others or ()):
         return f"a sharded ring certifies nothing until it is upgraded: {_named(outdated)}"
-    if window.differ_since is not None and (outdated := state.ring.agents_lacking(SEATS)):
+    needed = SEATS if final.in_force is None else BAND_TOTALS
+    if window.differ_since is not None and (outdated := state.ring.agents_lacking(needed)):
         return f"revisions, and leagues with vacant seats, wait for an upgrade: {_named(outdated)}"
     if window.others is None:
         return window.error

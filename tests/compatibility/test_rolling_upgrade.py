@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from cluster.commands.terminal import CommandError
 from tests.compatibility import finals_history as history
 from tests.compatibility import prizes_history as prizes
 from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_for
@@ -69,6 +70,31 @@ def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
 
         upgrade(us, TUESDAY)
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
+
+def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_path):
+    board = {"rule": "sum", "windows": [{"name": "day"}]}
+    board["bands"] = [{"name": "prize", "top_percent": 50}]
+    with released_ring(tmp_path, "658ff327", shards=1) as ring:
+        eu, us = ring
+        eu.api.send("PUT", "/v1/boards/cup", board)
+        eu.write("cup", *({"member": name, "add": 9 - at} for at, name in enumerate("abcd")))
+        wait_for(lambda: len(us.scores("cup")), 4)
+        upgrade(eu, TUESDAY)
+        us.set_clock(noon(TUESDAY))
+        certified_rows(ring, "cup", MONDAY, 0)
+        with pytest.raises(CommandError, match="feature_unsupported"):
+            eu.api.send("PUT", "/v1/boards/cup", board | {"review": "manual"})
+        for member in "cd":
+            eu.api.send("PUT", f"/v1/bans/{member}", {"reason": "bot"})
+        revise = final("cup", MONDAY).replace("/final", "/certify")
+        eu.api.send("POST", revise, {"revise": True, "reason": "bot"})
+        wait_until_postponed(eu)
+
+        upgrade(us, TUESDAY)
+        rows = certified_rows(ring, "cup", MONDAY, 1)
+        assert [(row["member"], row["band"]) for row in rows] == [("a", "prize"), ("b", "prize")]
+        eu.api.send("PUT", "/v1/boards/cup", board | {"review": "manual"})
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -68,6 +68,16 @@ def test_failover_repeats_only_what_follows_a_common_set(feeds):
     assert read(first, cursor)[0] == [503]
 
 
+def test_a_version_that_is_certified_again_after_a_restore_is_listed_again(feeds):
+    db = feeds[0]
+    add(db, range(3))
+    append(db, [FeedEntry(feed_id(b"w", 3), "a", b"3", b"paid")])
+    _, cursor = read(db, None)
+    db.execute("DELETE FROM final_feed WHERE number > 3")
+    append(db, [FeedEntry(feed_id(b"w", 3), "a", b"3", b"other")])
+    assert read(db, cursor)[0][-1:] == [3]
+
+
 @pytest.mark.parametrize("text", ["", "x", "é", "A" * 300, FeedCursor().text("other")])
 def test_invalid_cursor_is_rejected(text):
     with pytest.raises(Malformed, match="cursor"):
