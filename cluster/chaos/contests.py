@@ -31,6 +31,7 @@ LEAD_S = (0.0, 3.0)  # from the definition to the start
 ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that of certification
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
 CHEATER_EVERY = 5  # contests
+REVIEWS = ("", "approved", "", "approved", "held")  # in turn; a cheater's contest has none
 SCORE_MAX = 5  # so that members of different shards tie
 READ_S = 0.04
 LAST_READ_S = 10.0  # a timeout of these reads would count as missing final standings
@@ -183,7 +184,9 @@ class Contests:
                 query = chance.choice(("", "generation=0", "generation=0&format=jsonl"))
                 url = chance.choice(self._urls[agent])
                 contest = chance.choice(pool)
-                await _read(session, contest, agent, url, query)
+                await _approve(
+                    session, contest, url, await _read(session, contest, agent, url, query)
+                )
                 if contest.served and contest.entries:
                     await _look_up(session, contest, agent, url, chance.choice([*contest.entries]))
 
@@ -200,13 +203,22 @@ class Contests:
         if page is None:
             return None
         self.feed += page["finals"]
+        boards = {final["board"] for final in page["finals"]}
+        for contest in self.all:
+            if contest.review and not contest.approvals_sent and contest.spec.name in boards:
+                contest.listed_early = True
         self._cursor = {"cursor": page["next"]}
         return len(page["finals"])
 
     async def finish_feed(self) -> bool:
-        """Read the feed to its end at the first agent; returns whether that was possible."""
-        url = next(iter(self._urls.values()))[0]
+        """Read the feed to its end at the first agent; returns whether that was possible.
+
+        Approvals are repeated first, because a replaced disk may have had the only copy.
+        """
+        agent, (url, *_) = next(iter(self._urls.items()))
         async with _session(LAST_READ_S) as session:
+            for contest in self.all:
+                await _approve(session, contest, url, contest.last.get(agent))
             while (length := await self._read_feed(session, url)) == FEED_LIMIT:
                 pass
         return length is not None
@@ -232,7 +244,9 @@ def _draw(number: int, chance: Random) -> Contest:
     window = Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms)
     if number % 3 == 2:
         window = schedules.occurrence(start_ms)
-    return Contest(spec, window, has_deadline=number % 2 == 1, has_rewards=number % 4 < 2)
+    contest = Contest(spec, window, has_deadline=number % 2 == 1, has_rewards=number % 4 < 2)
+    contest.review = REVIEWS[number % len(REVIEWS)]
+    return contest
 
 
 def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
@@ -244,7 +258,19 @@ def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
     if contest.has_deadline:
         season["certify_after"] = "0s"
     definition = spec.document() | {"windows": [season], **(REWARDS if contest.has_rewards else {})}
+    if contest.review:
+        definition["review"] = "manual"
     return schedules.repeating(contest, definition, SCORE_MAX)
+
+
+async def _approve(
+    session: aiohttp.ClientSession, contest: Contest, url: str, served: Served | None
+) -> None:
+    """Approve the final standings that an agent has served, if the contest is to be released."""
+    if contest.review == "approved" and served is not None and not served.generation:
+        contest.approvals_sent += 1
+        path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/approve?generation=0"
+        await request(session, "POST", url + path, {"hash": served.hash})
 
 
 async def _read(

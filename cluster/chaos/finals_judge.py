@@ -57,6 +57,8 @@ class Contest:
     last: each agent's response after convergence; None if it has no final standings.
     lookups: each distinct hash, rank, member, score, total and rewards, with its first agent.
     disqualified: in every region, before their entry was sent.
+    review: for a board with manual review, whether its window is `approved` or stays `held`.
+    listed_early: the feed listed it before any approval was sent.
     """
 
     spec: BoardSpec
@@ -70,6 +72,9 @@ class Contest:
     has_rewards: bool = False
     lookups: dict[tuple[str, int, str, int, int, str], str] = field(default_factory=dict)
     disqualified: set[str] = field(default_factory=set)
+    review: str = ""
+    approvals_sent: int = 0
+    listed_early: bool = False
 
 
 def wrong_finals(contest: Contest, losses: Collection[Loss]) -> Iterator[str]:

@@ -51,14 +51,16 @@ def _expected(contest: Contest, served: Served) -> dict[str, str]:
 
 
 def wrong_feed(contests: Iterable[Contest], feed: Iterable[Mapping[str, Any]]) -> Iterator[str]:
-    """Describe the final standings that a reader of the feed missed, or got under several IDs."""
+    """Describe the final standings that a reader of the feed missed, or got early or twice."""
     ids: dict[tuple[str, str, int, int], set[str]] = {}
     for final in feed:
         key = final["board"], final["window"], final["generation"], final["version"]
         ids.setdefault(key, set()).add(final["id"])
     for contest in contests:
         name = contest.spec.name
+        if contest.listed_early:
+            yield f"the feed listed {name} while it was HELD for review"
         for generation, version in {each[:2] for each in contest.last.values() if each}:
             count = len(ids.get((name, contest.window.id, generation, version), ()))
-            if count != 1:
+            if count != (contest.review != "held"):
                 yield f"the feed listed version {version} of {name} under {count} IDs"

@@ -6,6 +6,7 @@ from cluster.chaos.boards import BEST_OF, CORRECTED
 from cluster.chaos.finals_judge import Contest, Played, Served, unsettled_final, wrong_finals
 from cluster.chaos.histories import Action, History, Operation, possible_scores
 from cluster.chaos.ledger import Loss, Outcome
+from cluster.chaos.rewards_judge import wrong_feed
 from cluster.expected import BoardSpec
 from cluster.expected_windows import ALL
 
@@ -121,3 +122,22 @@ def test_only_a_lost_cell_of_the_member_excuses_an_operation():
     history = history_of(SUM, "eu set 100 -")
     assert possible_scores(history, loss(SUM, "m")) == {100, None}
     assert possible_scores(history, loss(SUM, "other")) == {100}
+
+
+@pytest.mark.parametrize(
+    ("review", "is_listed", "is_early", "problems"),
+    [
+        ("approved", True, False, 0),
+        ("approved", False, False, 1),
+        ("approved", True, True, 1),
+        ("held", False, False, 0),
+        ("held", True, False, 1),
+    ],
+)
+def test_feed_lists_a_reviewed_window_only_after_its_approval(
+    review, is_listed, is_early, problems
+):
+    contest = contest_with(WHOLE)
+    contest.last, contest.review, contest.listed_early = {"us": WHOLE}, review, is_early
+    item = {"board": "b", "window": ALL.id, "generation": 0, "version": 0, "id": "1"}
+    assert len([*wrong_feed([contest], [item] * is_listed)]) == problems
