@@ -9,7 +9,7 @@ import json
 import math
 import random
 from dataclasses import dataclass
-from itertools import cycle, islice, product
+from itertools import cycle, islice
 from pathlib import Path
 
 from agent.backups.kept_times import kept_times
@@ -144,11 +144,19 @@ class Size:
 
 
 def size_of(load: Workload, costs: UnitCosts) -> Size:
-    """Size one region.
+    """Size one region, with readers if they were requested or save machines.
 
     Raises:
         ValueError: the load exceeds the maximum number of shards.
     """
+    layouts = (_size(load, costs, has_readers=each) for each in (load.readers, True))
+    if not (sizes := [size for size in layouts if size is not None]):
+        raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
+    return min(sizes, key=lambda size: size.machines)
+
+
+def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None:
+    """The size of one layout; None if it needs too many shards."""
     results_per_s = PEAK * load.players * load.matches / DAY_S
     reads_per_s = PEAK * load.players * load.reads / DAY_S / load.regions
     key_lifetime_s = load.key_hours * 3_600 + KEY_BUCKET_S
@@ -158,14 +166,14 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
     # A grouping adds a cell per score, which costs at most as much as the score.
     work_per_s = results_per_s * max(1.0, load.boards / 3) * (1 + load.groupings)
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
-    for has_readers, shards in product((load.readers, True), SHARD_COUNTS):
+    for shards in SHARD_COUNTS:
         read_us = 0.0 if has_readers else costs.read_us + (shards - 1) * costs.read_shard_us
         shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
         flush_cores = work_per_s * costs.flush_us / 1e6
         if max(shard_cores, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
             break
     else:
-        raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
+        return None
 
     redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
     update_us = load.boards * (costs.redis_update_us + load.groupings * costs.group_update_us)

@@ -56,14 +56,14 @@ def test_storage_covers_retention_boards_and_final_standings():
 def test_final_standings_are_on_the_machine_of_shard_0():
     one = size_of(Workload(1_000_000), measured_costs())
     assert (one.machines, one.shard_0_disk_bytes, one.other_disk_bytes) == (1, one.disk_bytes, 0)
-    five = size_of(Workload(25_000_000), measured_costs())
-    assert (five.shards, five.machines - five.reader_machines) == (32, 5)
-    seven_shards = (five.disk_bytes - five.finals_bytes) * 7 / 32
-    assert five.other_disk_bytes == pytest.approx(seven_shards)
-    assert five.shard_0_disk_bytes == pytest.approx(seven_shards + five.finals_bytes)
+    large = size_of(Workload(25_000_000), measured_costs())
+    assert (large.shards, large.machines - large.reader_machines) == (32, 4)
+    eight_shards = (large.disk_bytes - large.finals_bytes) * 8 / 32
+    assert large.other_disk_bytes == pytest.approx(eight_shards)
+    assert large.shard_0_disk_bytes == pytest.approx(eight_shards + large.finals_bytes)
     output = CliRunner().invoke(size, ["--players", "25M"]).output
     assert "machines that run shard 0" in output
-    assert gigabytes(five.shard_0_disk_bytes) in output
+    assert gigabytes(large.shard_0_disk_bytes) in output
 
 
 def test_backups_count_retention_copies_and_final_standings():
@@ -117,6 +117,15 @@ def test_reads_that_exceed_the_agents_go_to_readers():
     found = size_of(load, replace(COSTS, reader_us=57))
     assert (found.direct_reads, found.reader_processes, found.reader_machines) == (False, 95, 12)
     assert found.busy["the processes of the shards"] == pytest.approx(0.3)
+
+
+def test_readers_are_planned_where_they_save_machines():
+    load = Workload(8_640_000, matches=1, regions=1, reads=50)  # 50,000 reads/s at the peak
+    on_agents = size_of(load, replace(COSTS, read_us=300, reader_us=10_000))
+    on_readers = size_of(load, replace(COSTS, read_us=300, reader_us=50))
+    assert on_agents.reader_processes == 0
+    assert (on_readers.shards, on_readers.reader_machines) == (1, 1)
+    assert on_readers.machines < on_agents.machines
 
 
 def test_the_design_load_needs_no_direct_reads():
