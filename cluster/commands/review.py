@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.terminal import CommandError, safe
+from cluster.commands.terminal import CommandError, safe, say
 
 
 @click.command(epilog="Example: tallyring approve trophies previous:week")
@@ -35,10 +35,12 @@ def approve(api: Api, board: str, window: str, hash_: str | None, generation: in
 
 
 def reviews_of(api: Api, board: str | None = None) -> list[dict[str, Any]]:
-    """The windows that are held or need a revision; none if the agent cannot list them."""
+    """The windows that are held or need a revision. If they are unknown, it says so."""
     try:
         return [*api.get("/v1/finals/review", board=board)["windows"]]
-    except CommandError:  # such as an older agent, or a token for only some boards
+    except CommandError as error:
+        if error.document.get("code") != "unknown_route":  # an older agent holds no window
+            say(f"warning: the windows to review are unknown: {error.message}", err=True)
         return []
 
 
