@@ -131,8 +131,9 @@ async def test_each_version_keeps_its_own_ranks(finals):
     await erase(finals, "us", second)
     await removed(finals, "us", second)
     revised = [entry for entry in entries if entry["member"] != first]
+    totals = {"": 16, "team:a": 10, "team:b": 6}  # bands keep the totals of version 0
     for version, listed in enumerate((entries, revised)):
-        expected = without(oracle(REWARDS, listed), (first, second))
+        expected = without(oracle(REWARDS, listed, totals), (first, second))
         await assert_unchanged(finals, "us", "revised", day, expected, f"version={version}")
 
 

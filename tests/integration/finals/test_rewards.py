@@ -37,7 +37,7 @@ def fields(row):
     return {name: row[name] for name in ROW_FIELDS if name in row}
 
 
-def oracle(definition, entries):
+def oracle(definition, entries, totals=None):
     """The certified rows of a board on which each member has one entry."""
     low, ties = definition.get("order") == "low", definition.get("ties", "member")
     sign = 0 if ties in ("shared", "member") else 1 if (ties == "last") != low else -1
@@ -51,7 +51,7 @@ def oracle(definition, entries):
         best = first.setdefault(entry["add"], position)
         ranks[entry["member"]] = best if ties == "shared" else position
     groups = {entry["member"]: entry.get("groups", {}) for entry in entries}
-    rewards = expected_rewards(definition, ranks, groups)
+    rewards = expected_rewards(definition, ranks, groups, totals)
     return [
         {"rank": ranks[name], "member": name, "score": entry["add"], **rewards[name]}
         for entry in ordered
