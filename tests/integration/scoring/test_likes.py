@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import POLL_S
 from tests.integration.fixtures.regions_rig import REGIONS, Regions, path
 from tests.waiting import eventually
@@ -92,6 +93,7 @@ async def test_2000_taps_of_50_players_with_double_taps_and_a_partition(regions:
 
     async with never_negative(regions, "taps") as reads:
         await asyncio.gather(*(play(name, TAPS // 10, noted=False) for name in REGIONS))
+        await settled(regions.ring)  # a tap on an outdated version could lose to an earlier one
         async with regions.parted():
             rest = TAPS - 3 * (TAPS // 10)
             await asyncio.gather(*(play(name, rest // 3 + 1, noted=True) for name in REGIONS))
