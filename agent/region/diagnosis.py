@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 NEW_RING_HINT = "for the first agent of a new ring, run 'tallyring ring init --config FILE'"
+NO_SEED = "no peer has responded at"
 OLD_MS = 30_000  # older ranks are a problem
 GONE = ("left", "removed")
 
@@ -61,7 +62,9 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
                 " automatically" + (f"; {NEW_RING_HINT}" if is_joining else ""),
             )
         )
-    problems += [Problem(alarm) for alarm in ring["alarms"]]
+    problems += [  # the alarm about unreachable seeds would repeat the problem above
+        Problem(alarm) for alarm in ring["alarms"] if not (seeds and alarm.startswith(NO_SEED))
+    ]
     problems += peer_problems(ring)
     problems += [
         Problem(f"writes are rejected: {detail}", "send writes to another agent")

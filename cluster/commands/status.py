@@ -72,23 +72,20 @@ def status(
     if not answers:
         raise _no_answer(silent)
     problems = _problems(answers, silent)
-    (url, ring), reviews = next(iter(answers.items())), []
-    itself = (each for each in ring["members"] if each["name"] == ring["agent"])
-    if any(REVIEW in each.get("features", ()) for each in itself) and not ring.get(
-        "unreachable_shards"
-    ):
-        reviews = reviews_of(Api(url, token, as_json=False, silence_s=SILENCE_S, tls=tls))
+    url, ring = next(iter(answers.items()))
+    api = Api(url, token, as_json=False, silence_s=SILENCE_S, tls=tls)
     if as_json:
         document = {
             "ok": not problems,
             "problems": [problem._asdict() for problem in problems],
             "silent": {url: error.document for url, error in silent.items()},
             "agents": answers,
-            "reviews": reviews,
+            "reviews": _reviews(api, ring),
         }
         click.echo(json.dumps(document, ensure_ascii=False))
     else:
-        _show(problems, answers, reviews)
+        _show_health(problems, answers)
+        _show_details(ring, _reviews(api, ring))  # may warn, which must not precede the verdict
     if problems:
         raise SystemExit(1)
 
@@ -159,10 +156,16 @@ def _problems(answers: dict[str, dict[str, Any]], silent: dict[str, CommandError
     return problems
 
 
-def _show(
-    problems: list[Problem], answers: dict[str, dict[str, Any]], reviews: list[dict[str, Any]]
-) -> None:
-    """Print the sentence, the problems, and the agents as the first that answered sees them."""
+def _reviews(api: Api, ring: dict[str, Any]) -> list[dict[str, Any]]:
+    """The windows to review, unless the agent's status shows that it cannot list them."""
+    itself = (each for each in ring["members"] if each["name"] == ring["agent"])
+    supports_review = any(REVIEW in each.get("features", ()) for each in itself)
+    lacks_data = ring.get("unreachable_shards") or "joining" in ring.get("refuses", {})
+    return reviews_of(api) if supports_review and not lacks_data else []
+
+
+def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
+    """Print the verdict, the problems and the age of each agent's backup."""
     answer = next(iter(answers.values()))
     if problems:
         for number, problem in enumerate(problems):
@@ -183,10 +186,14 @@ def _show(
             if backup["age_ms"] is not None:
                 age = f"{duration_of(backup['age_ms'] / 1_000)} ago"
             say(f"Last good backup of {safe(its['agent'])}: {age}")
+
+
+def _show_details(ring: dict[str, Any], reviews: list[dict[str, Any]]) -> None:
+    """Print the windows to review, and the agents as one of them sees them."""
     for window in reviews[:REVIEWS_SHOWN]:
         say(review_line(window))
     if more := len(reviews[REVIEWS_SHOWN:]):
         say(f"'tallyring finals' lists {more} more to review")
     click.echo()
-    for line in agents(answer, terminal_width(), COLUMNS_MIN):
+    for line in agents(ring, terminal_width(), COLUMNS_MIN):
         click.echo(line)

@@ -15,6 +15,7 @@ from agent.boards.due_marks import closed_early
 from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
+from agent.region.diagnosis import NO_SEED
 from agent.region.overload import Reads
 from agent.replica.corrections import agents_ignoring_adjustments
 from agent.retention.waits import Wait
@@ -178,7 +179,7 @@ def _of_ring(services: Services) -> dict[AlarmName, str]:
     ]
     if seeds:
         sentences["seeds_unreachable"] = (
-            f"no peer has responded at {', '.join(seeds)}, so final standings are not certified;"
+            f"{NO_SEED} {', '.join(seeds)}, so final standings are not certified;"
             " restore connectivity, or remove obsolete URLs from ring.seeds and restart"
         )
     if outdated := agents_ignoring_adjustments(services.queue.state):

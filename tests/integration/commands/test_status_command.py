@@ -109,7 +109,15 @@ async def test_an_agent_alone_says_that_it_waits_for_its_seeds() -> None:
                 disks.empty(ring["eu"])
             ring.launch("eu")
             waiting = f"1 problem: eu has no peers and is waiting for its seeds: {seed}"
-            await until_status(("status", "--url", ring["eu"].url), waiting)
+            command = ("status", "--url", ring["eu"].url)
+
+            async def alarms(command=command):
+                output = (await Cli().call(*command, "--json")).stdout
+                return json.loads(output)["agents"][command[2]]["alarms"]
+
+            await until_status(command, waiting)
+            await eventually(alarms)  # raised seconds later, for the same cause
+            assert (await Cli().call(*command)).output.startswith(waiting)
 
 
 async def test_agents_with_different_secrets_are_named() -> None:
