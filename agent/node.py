@@ -38,7 +38,7 @@ from agent.service.services import Services
 from agent.startup.begin import begin
 from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
-from agent.startup.restored import complete_restore, restore_empty
+from agent.startup.restored import complete_restore, plan_merge, restore_empty
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -196,6 +196,7 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     clock = RingClock(_machine_clock(config), monotonic_ms, settle_ms)
     fresh = partial(_fresh_identity, config, clock)
     server, runner = await start_server(stack, config, listeners, tracing)
+    plan_merge(config)
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
     is_wanted = config.backup.restore and not (folder / DATABASE).exists()
     if is_wanted and not await any_seed_responds(config, ring_secrets, fresh(0).inc):
@@ -228,6 +229,7 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
         await begin_joining(services.peers)
         await agent.announce()
         await complete_restore(config, services.queue)
+        await services.backups.merge_before_serving(opened.server.tell)
         opened.server.serve(frontend)
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)

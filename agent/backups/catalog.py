@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Annotated, NamedTuple
 
@@ -84,6 +84,10 @@ class Lineage(msgspec.Struct, frozen=True):
 
     writes: dict[int, int]
     started_ms: dict[str, int]
+
+    def is_within(self, writes: Mapping[int, int]) -> bool:
+        """Whether a version vector covers all of its writes."""
+        return all(writes.get(inc, 0) >= seq for inc, seq in self.writes.items())
 
 
 class Manifest(msgspec.Struct, frozen=True):

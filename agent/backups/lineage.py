@@ -87,7 +87,7 @@ class History:
                 and not is_repeated
                 and not self._descends(backup, restore)
                 and not any(
-                    self._descends(head, restore) and self._includes(head, backup)
+                    self._descends(head, restore) and self.includes(head, backup)
                     for head in self._heads.values()
                 )
             ):
@@ -111,13 +111,14 @@ class History:
         lineage = self._lineage(part)
         return part.taken_ms if lineage is None else lineage.started_ms.get(agent, 0)
 
-    def _includes(self, later: Scheduled, earlier: Scheduled) -> bool:
-        """After a split, each shard continues the history of its parent."""
+    def includes(self, later: Scheduled, earlier: Scheduled) -> bool:
+        """Whether one backup is known to have all writes of another.
+
+        After a split, each shard continues the history of its parent.
+        """
         for part in later.parts:
             own = self._lineage(part)
             other = self._lineage(earlier.parts[part.shard % len(earlier.parts)])
-            if own is None or other is None:
-                return False
-            if any(own.writes.get(inc, 0) < seq for inc, seq in other.writes.items()):
+            if own is None or other is None or not other.is_within(own.writes):
                 return False
         return True

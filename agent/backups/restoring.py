@@ -24,10 +24,15 @@ from agent.store.lock import DATABASE, give, sync_file, sync_folder
 
 
 class RestoreNote(msgspec.Struct, frozen=True):
-    """What a restored agent applies at its next start (agent/startup/restored.py)."""
+    """What a restored agent applies at its next start (agent/startup/restored.py).
+
+    restored_ms: 0 if the data comes from a peer instead of a backup.
+    merge_until_ms: merge each region's newest backup up to this time (merging.py); 0 merges none.
+    """
 
     restored_ms: int
     erasures: ErasureList
+    merge_until_ms: int = 0
 
 
 def choose_backup(
@@ -66,27 +71,34 @@ def choose_backup(
 def restore_shard(config: Config, file: Path, note: RestoreNote, progress: Progress) -> Adopted:
     """Make a shard's database from a backup file. The caller holds the folder's lock."""
     folder = config.agent.data_dir
-    path = folder / RESTORE_NOTE
-    draft, is_new = path.with_suffix(".new"), not path.exists()
+    is_new = not (folder / RESTORE_NOTE).exists()
     try:
-        try:  # first, so that the database never starts without it
-            with draft.open("wb") as output:
-                output.write(msgspec.msgpack.encode(note))
-                output.flush()
-                sync_file(output.fileno())
-            give(draft, folder)
-            draft.replace(path)
-            sync_folder(folder)
-        except OSError as error:
-            raise StoreError(f"{path}: cannot be written: {error.strerror}") from error
+        write_note(folder, note)  # first, so that the database never starts without it
         identity_above = partial(identity_of, config, note.restored_ms)
         return adopt(file, folder / DATABASE, identity_above, progress)
     except StoreError:
-        with suppress(OSError):
-            draft.unlink(missing_ok=True)
-            if is_new:
-                path.unlink()
+        if is_new:
+            with suppress(OSError):
+                (folder / RESTORE_NOTE).unlink()
         raise
+
+
+def write_note(folder: Path, note: RestoreNote) -> None:
+    """Durably replace the note in a data directory. Raises StoreError."""
+    path = folder / RESTORE_NOTE
+    draft = path.with_suffix(".new")
+    try:
+        with draft.open("wb") as output:
+            output.write(msgspec.msgpack.encode(note))
+            output.flush()
+            sync_file(output.fileno())
+        give(draft, folder)
+        draft.replace(path)
+        sync_folder(folder)
+    except OSError as error:
+        with suppress(OSError):
+            draft.unlink()
+        raise StoreError(f"{path}: cannot be written: {error.strerror}") from error
 
 
 def record_restore(config: Config, restored_ms: int, base_ms: int) -> None:

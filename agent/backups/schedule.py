@@ -7,10 +7,12 @@ import math
 import shutil
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Lineage, Part
 from agent.backups.erasure_list import ErasureTask
+from agent.backups.merging import BackupMerge
 from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
 from agent.config import Config
@@ -70,6 +72,7 @@ class BackupSchedule:
         self._queue, self._readers = queue, readers
         self._config, self._now_ms, self._joined = config, now_ms, joined
         self._local_shards = local_shards
+        self._merge = BackupMerge(config, queue, readers.store.lists)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
         self._erasures_done = 0
@@ -99,6 +102,13 @@ class BackupSchedule:
         waited_s = time.monotonic() - self._began_s if self.taken_ms is None else age_s
         return waited_s > OVERDUE_INTERVALS * self.every_s
 
+    async def merge_before_serving(self, set_status: Callable[[str], None]) -> None:
+        """Try a pending merge now, unless the agent has yet to receive its data from a peer."""
+        if self._joined.is_set() and self._merge.is_pending:
+            set_status("merging the regions' backups")
+            with suppress(StoreError):  # `run` tries again, and reports the error
+                await self._merge.finish()
+
     async def run(self) -> None:
         """Make backups until cancelled."""
         await self._remove_copy()
@@ -110,6 +120,7 @@ class BackupSchedule:
                     tasks.create_task(self._erasure_loop.run())
 
     async def _turn(self) -> float:
+        await self._merge.finish()
         every_ms, now_ms = self._config.backup.every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms
         if scheduled_ms != self._done_ms:

@@ -141,7 +141,7 @@ class Upload:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
-        file = self._scratch / "shard"
+        file, writes = self._scratch / "shard", dict(self._task.lineage.writes)
         try:
             write_backup(
                 self._database,
@@ -150,6 +150,7 @@ class Upload:
                 with_lists=False,
                 gradually=True,
                 as_of=self._task.as_of,
+                on_vector=writes.update,  # the agent has continued since it made the task
             )
             part = self._part._replace(taken_ms=self._now_ms())
             # After the database is copied, because a list exists before its certificate.
@@ -160,7 +161,8 @@ class Upload:
         finally:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
-        manifest = Manifest(FORMAT, sha256, lists, self._task.lineage, self._task.as_of)
+        lineage = Lineage(writes, self._task.lineage.started_ms)
+        manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of)
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:

@@ -25,6 +25,7 @@ class Checkpoint(IntEnum):
     POLICY_LSN = -4  # and up to where
     JOINING = -5  # 1 while a database that started empty lacks the ring's data
     RESTORED = -6  # when the database was restored from a backup, in ms since 1970
+    MERGE_UNTIL = -7  # backups up to this time have yet to be merged: agent/backups/merging.py
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

@@ -13,25 +13,43 @@ import structlog
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups
-from agent.backups.download import download_part, parse_when
+from agent.backups.download import LATEST, download_part, parse_when
 from agent.backups.erasure_list import ErasureList, download_erasures
-from agent.backups.restoring import RestoreNote, choose_backup, record_restore, restore_shard
+from agent.backups.restoring import (
+    RestoreNote,
+    choose_backup,
+    record_restore,
+    restore_shard,
+    write_note,
+)
 from agent.boards.erasures import Erasures, key_cell, tombstone_cell
 from agent.config import Config
 from agent.crdt.cell import Row
 from agent.entry import rfc3339
 from agent.errors import Indefinite, Refused, StoreError
+from agent.limits import TIME_MS_MAX
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
 from agent.shards import ring_name
 from agent.store.archive import Progress
 from agent.store.backup import RESTORE_NOTE, SCHEDULED_FOLDER
 from agent.store.commit_queue import CommitQueue
+from agent.store.lock import DATABASE
 
 logger = structlog.get_logger()
 
 BATCH_ROWS = 2_000
 WITHOUT_NAME = 2  # the major of a tombstone: see agent/boards/erasures.py
+
+
+def plan_merge(config: Config) -> None:
+    """With `latest`, make an empty agent merge the backups even if a peer supplies its data.
+
+    Call before the database is created. Raises StoreError.
+    """
+    folder = config.agent.data_dir
+    if config.backup.restore == LATEST and not (folder / DATABASE).exists():
+        write_note(folder, RestoreNote(0, ErasureList(), TIME_MS_MAX))
 
 
 async def restore_empty(config: Config, now_ms: int, tell: Callable[[str], None]) -> None:
@@ -72,7 +90,9 @@ def _restore(config: Config, now_ms: int, progress: Progress) -> None:
             f"{bucket.url}: the backup was taken with ring.shards = {len(backup.parts)}, not"
             f" {config.ring.shards}"
         )
-    note = RestoreNote(now_ms, download_erasures(bucket, keys, ring))
+    # Before `now_ms`, so that the record of this restore does not abandon the backups to merge.
+    until_ms = TIME_MS_MAX if at_ms is None else min(at_ms, now_ms - 1)
+    note = RestoreNote(now_ms, download_erasures(bucket, keys, ring), until_ms)
     folder = config.agent.data_dir / SCHEDULED_FOLDER
     try:
         download_part(
@@ -87,7 +107,7 @@ def _restore(config: Config, now_ms: int, progress: Progress) -> None:
 
 
 async def complete_restore(config: Config, queue: CommitQueue) -> None:
-    """Repeat the erasures that a restored database lacks, and record when it was restored.
+    """Repeat the erasures that a restored database lacks, and store the note's checkpoints.
 
     Raises:
         StoreError: that failed, so the agent could serve erased names.
@@ -101,11 +121,16 @@ async def complete_restore(config: Config, queue: CommitQueue) -> None:
         rows = _missing_rows(note.erasures, known)
         while batch := tuple(islice(rows, BATCH_ROWS)):
             await queue.submit(Import(batch))
-        await queue.submit(SetCheckpoints({Checkpoint.RESTORED: note.restored_ms}))
+        checkpoints = {
+            Checkpoint.RESTORED: note.restored_ms,
+            Checkpoint.MERGE_UNTIL: note.merge_until_ms,
+        }
+        await queue.submit(SetCheckpoints(checkpoints))
         path.unlink()
     except (OSError, ValueError, Refused, Indefinite) as error:
         raise StoreError(f"{path}: cannot complete the restore: {error}") from error
-    logger.info("restore_completed", erasures_repeated=len(queue.state.erased) - len(known))
+    if note.restored_ms:
+        logger.info("restore_completed", erasures_repeated=len(queue.state.erased) - len(known))
 
 
 def _missing_rows(erasures: ErasureList, known: Erasures) -> Iterator[Row]:

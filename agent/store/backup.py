@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -69,7 +69,7 @@ class Adopted(NamedTuple):
     moved_to: Path | None
 
 
-def write_backup(
+def write_backup(  # noqa: PLR0913 -- independent keyword options
     database: Path,
     target: Path,
     taken_ms: int,
@@ -79,6 +79,7 @@ def write_backup(
     with_lists: bool = True,
     gradually: bool = False,
     as_of: AsOf | None = None,
+    on_vector: Callable[[Mapping[int, int]], object] = lambda _vv: None,
 ) -> Backup:
     """Back up an agent's file, also while the agent writes to it.
 
@@ -88,6 +89,7 @@ def write_backup(
     Args:
         gradually: use the disk in short steps, so that a running agent's writes do not wait.
         as_of: of the agent before this call, for the header.
+        on_vector: called with the version vector of the copy.
 
     Raises:
         StoreError: `database` can't be read or is damaged, or `target` exists or can't be written.
@@ -104,7 +106,8 @@ def write_backup(
 
     try:
         with _copied(database, copy, step) as journal:
-            backup = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
+            backup, vv = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
+        on_vector(vv)
         backup = replace(backup, as_of=as_of)
         if gradually:
             with copy.open("rb") as file:
@@ -263,8 +266,8 @@ def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
 
 def _without_identity(
     copy: Path, journal: Sequence[Segment], taken_ms: int, *, with_lists: bool
-) -> Backup:
-    """Remove the identity from a copy; returns the backup's header."""
+) -> tuple[Backup, Mapping[int, int]]:
+    """Remove the identity from a copy; returns the backup's header and its version vector."""
     with closing(open_writer(copy)) as connection:
         connection.execute("PRAGMA synchronous = OFF")  # or its checkpoint is one large sync
         damage_found = _complete(connection, journal)
@@ -282,13 +285,13 @@ def _without_identity(
                 "DELETE FROM finals"
                 " WHERE (space, hash) NOT IN (SELECT space, hash FROM final_chunks)"
             )
-        backup = _describe(connection, copy, taken_ms)
+        backup, vv = _describe(connection, copy, taken_ms), Tables(connection).vv
         connection.execute(
             "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"
             " seq = 0, complete = 0"
         )
         connection.execute("PRAGMA journal_mode = DELETE")
-    return replace(backup, database_bytes=copy.stat().st_size)
+    return replace(backup, database_bytes=copy.stat().st_size), vv
 
 
 def _describe(connection: sqlite3.Connection, path: Path, taken_ms: int) -> Backup:

@@ -69,11 +69,13 @@ def restore(
     SOURCE.1 and so on.
 
     The agent gets a new identity and fetches newer data from its peers. It repeats the erasures
-    that are recorded with the scheduled backups. An existing database is moved aside.
+    that are recorded with the scheduled backups. After 'latest' without --region, it also merges
+    the other regions' latest backups at backup.to. An existing database is moved aside.
     """
-    from agent.backups.download import parse_when
+    from agent.backups.download import LATEST, parse_when
     from agent.backups.restoring import RestoreNote
     from agent.config import load
+    from agent.limits import TIME_MS_MAX
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
 
@@ -84,10 +86,11 @@ def restore(
         for config in configs:
             held = f"agent {config.name} is running on this folder: stop it first"
             stack.enter_context(locked(config.agent.data_dir, held))
-        base_ms = None
+        base_ms, merges = None, when == LATEST and region is None and bool(machine.backup.to)
         if when is not None:
             at_ms, region = parse_when(when), region or machine.agent.region
             backup, files = _download(stack, machine, source, at_ms, region)
+            _report_other_regions(machine, source, backup, at_ms, merges=merges)
             base_ms = None if at_ms is None else backup.scheduled_ms
         if dry_run:
             for config, file in zip(configs, files, strict=True):
@@ -95,7 +98,8 @@ def restore(
                 _preview(config, file, asked, as_json)
             return
         erasures = _stored_erasures(machine, None if when is None else source)
-        note = RestoreNote(time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms, erasures)
+        now_ms = time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms
+        note = RestoreNote(now_ms, erasures, TIME_MS_MAX if merges else 0)
         taken_ms = min(
             _restore(config, file, note, as_json)
             for config, file in zip(configs, files, strict=True)
@@ -105,6 +109,28 @@ def restore(
 
 def _warn(text: str) -> None:
     say(f"warning: {safe(text)}", err=True)
+
+
+def _report_other_regions(
+    machine: Config, url: str, chosen: Scheduled, at_ms: int | None, *, merges: bool
+) -> None:
+    """Name the eligible backups that may have writes which the chosen one lacks."""
+    from agent.backups.bucket import Bucket
+    from agent.backups.lineage import History
+    from agent.backups.merging import newest_backups
+    from agent.entry import rfc3339
+    from agent.limits import TIME_MS_MAX
+
+    bucket, until_ms = Bucket(url), TIME_MS_MAX if at_ms is None else at_ms
+    keys = bucket.objects(machine.ring.name)
+    history = History(bucket, keys)
+    effect = (
+        "the agent merges them when it starts" if merges else "restore that region too to keep them"
+    )
+    for backup, problem in newest_backups(bucket, keys, until_ms, machine.backup.keep_ms):
+        if not (problem or backup == chosen or history.includes(chosen, backup)):
+            where = f"region {backup.region} from {rfc3339(backup.taken_ms)}"
+            _warn(f"the backup of {where} may have writes that this one lacks; {effect}")
 
 
 def _stored_erasures(machine: Config, url: str | None) -> ErasureList:

@@ -9,6 +9,7 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
 from agent.backups.erasure_list import download_erasures
 from agent.backups.lineage import History, Restore, is_related, restores_in
+from agent.backups.merging import newest_backups
 from agent.backups.thinning import thin
 from agent.crdt.incarnation import new_incarnation
 
@@ -115,3 +116,18 @@ def test_stored_erasures_keep_their_format_and_are_combined(store):
     erasures = download_erasures(store.bucket, store.bucket.objects(), "ring")
     assert erasures.keys == (b"j" * 16, b"k" * 16)
     assert [*erasures.entries()] == [(b"a" * 16, 7), (b"b" * 16, 8)]
+
+
+def test_each_regions_newest_backup_is_eligible_unless_abandoned_or_too_old(store):
+    def eligible(minute):
+        keys, until_ms = store.bucket.objects(), NOON + minute * MINUTE
+        return [
+            (each.region, (each.scheduled_ms - NOON) // MINUTE, not problem)
+            for each, problem in newest_backups(store.bucket, keys, until_ms, 60 * MINUTE)
+        ]
+
+    store.back_up("ap", -50, {US: 1})
+    store.back_up("eu", 21, {EU: 1, US: 1, NEW_EU: 1})
+    assert eligible(1) == [("us", 0, True), ("eu", 0, True), ("ap", -50, True)]
+    assert eligible(19) == [("us", 15, True), ("eu", 15, True), ("ap", -50, False)]
+    assert eligible(22) == [("eu", 21, True), ("us", 15, False), ("ap", -50, False)]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 import secrets
+import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -106,8 +107,7 @@ class ListFolder:
         self._windows: dict[str, dict[bytes, int]] = {}
         self._members = ListedMembers(folder / MEMBERS)
         for path in list_files(folder):
-            tag, hash_, members, _ = path.name.split(".")
-            self._windows.setdefault(tag, {})[bytes.fromhex(hash_)] = int(members)
+            self._register(path.name)
 
     def close(self) -> None:
         """Close all files."""
@@ -202,19 +202,35 @@ class ListFolder:
                 held = write_list(db, space, header, rows, pace)
             if expected is not None and (expected, members) != held[1:]:
                 raise ValueError("the rows do not match the certificate")
-            path = self.path(held)
-            self._cover(part.name, path.name, pace)
-            # A purge that misses this list has taken the lock first, so its erasures are in `now`.
-            with self._lock:
-                if len(now := erasures()) != len(erased):
-                    names = [
-                        each.name or b"" for each in now.unfinished() if not erased.has(each.id)
-                    ]
-                    are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
-                    self._erase(part.name, held.members, now, names if are_all else None, pace)
-                _publish(part, path)
-                self._windows[_tag(space)] = {**self.of(space), held.hash: held.members}
+            self._add_part(part, self.path(held).name, erased, erasures, pace)
         return held
+
+    def add_file(
+        self, source: Path, name: str, erasures: Callable[[], Erasures], pace: Paced
+    ) -> None:
+        """As `add`, for a list file from a backup. A list that is already stored is kept."""
+        if name not in self._files():
+            with self._unfinished(source.stat().st_size) as part:
+                shutil.copyfile(source, part)
+                self._add_part(part, name, Erasures(), erasures, pace)
+
+    def _add_part(
+        self, part: Path, name: str, erased: Erasures, erasures: Callable[[], Erasures], pace: Paced
+    ) -> None:
+        """Publish a finished file that has none of the names in `erased`."""
+        self._cover(part.name, name, pace)
+        # A purge that misses this list has taken the lock first, so its erasures are in `now`.
+        with self._lock:
+            if len(now := erasures()) != len(erased):
+                names = [each.name or b"" for each in now.unfinished() if not erased.has(each.id)]
+                are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
+                self._erase(part.name, _members_in(name), now, names if are_all else None, pace)
+            _publish(part, self.folder / name)
+            self._register(name)
+
+    def _register(self, name: str) -> None:
+        tag, hash_, members, _ = name.split(".")
+        self._windows[tag] = {**self._windows.get(tag, {}), bytes.fromhex(hash_): int(members)}
 
     def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete a window's other lists."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, complete_backups
+from agent.backups.catalog import Lineage, Part, complete_backups, read_manifest
 from agent.backups.download import download_part
 from agent.backups.upload import Task, Upload
 from agent.errors import StoreError
@@ -242,3 +242,10 @@ async def test_foreign_entries_are_skipped_but_an_unreadable_backup_is_not(machi
     unreadable.add(newest)
     for command in commands:
         assert "Permission denied" in await Cli().fails(*command)
+
+
+def test_a_manifest_lists_the_writes_made_after_its_task(machine):
+    machine.back_up()
+    state, (backup,) = machine.bench.store.state(), machine.backups()
+    lineage = read_manifest(Bucket(str(machine.store)), backup.parts[0]).lineage
+    assert lineage.writes[state.inc] == state.seq > 0

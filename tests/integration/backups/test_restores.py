@@ -96,12 +96,14 @@ class Site:
 
 
 @asynccontextmanager
-async def site_of(names, shards, tmp_path, every, **options):
+async def site_of(names, shards, tmp_path, every, extra=None, **options):
     (store := tmp_path / "store").mkdir()
     settings = SETTINGS | {
         "ring": SETTINGS["ring"] | {"shards": shards},
         "backup": {"to": str(store), "every": every},
     }
+    for section, values in (extra or {}).items():
+        settings[section] = settings.get(section, {}) | values
     async with (
         LocalRing(names, settings=settings, **options) as ring,
         aiohttp.ClientSession() as session,
