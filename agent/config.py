@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
+from datetime import datetime
 from functools import cache
 from itertools import chain
 from math import inf
@@ -340,6 +341,8 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
             value = msgspec.convert(value, bool, strict=False)
         elif from_text and hint == tuple[str, ...]:
             value = [item.strip() for item in value.split(",") if item.strip()]
+        elif hint is str and isinstance(value, datetime):  # unquoted in TOML
+            value = value.isoformat()
         return msgspec.convert(value, hint, dec_hook=path)
     except (ValueError, RuntimeError) as error:  # RuntimeError: ~user does not exist
         shown = "" if field_name in ("redis.url", "backup.to") else f" {value!r}"  # a password

@@ -7,6 +7,8 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
+FILE_BYTES_MAX = 16 * 2**20
+
 
 class TextFileError(ValueError):
     """A file is unreadable or is not text. The message never includes its content."""
@@ -38,9 +40,12 @@ def decode_text(content: bytes, source: str) -> str:
 def read_text(path: Path) -> str:
     """Read and decode a whole file. Every failure is a TextFileError that names the path."""
     try:
-        content = path.read_bytes()
+        with path.open("rb") as file:
+            content = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise TextFileError(f"cannot read {path}: {error.strerror}") from error
+    if len(content) > FILE_BYTES_MAX:
+        raise TextFileError(f"{path} exceeds the limit of {FILE_BYTES_MAX // 2**20} MiB")
     return decode_text(content, str(path))
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import tomllib
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from agent.config import load, parse
+from agent.entry import time_ms
 from agent.errors import ConfigError
 from agent.ranks.rank_store import RankStore
 from agent.store.identity import Identity
@@ -211,3 +214,23 @@ def test_backup_settings_come_from_the_file_and_the_environment():
     backup = parse(document, Path("/nowhere"), environ).backup
     assert (backup.to, backup.every_ms) == ("s3://bucket/a/b", 3_600_000)
     assert backup.keep_ms == 14 * 86_400_000
+
+
+@pytest.mark.parametrize(
+    "value", ['"2027-03-01 12:00:00Z"', "2027-03-01 12:00:00Z", "2027-03-01T13:00:00+01:00"]
+)
+def test_time_setting_may_have_a_space_or_be_a_toml_date(value: str) -> None:
+    config = _parsed(backup=tomllib.loads(f'to = "b"\nrestore = {value}'))
+    assert time_ms(config.backup.restore, 2**41) == 1_803_902_400_000
+
+
+def test_huge_file_is_rejected_without_reading_it(tmp_path: Path) -> None:
+    with (tmp_path / "huge.toml").open("wb") as file:
+        file.truncate(600 * 2**20)
+    tracemalloc.start()
+    try:
+        with pytest.raises(ConfigError, match=r"huge\.toml .*16 MiB"):
+            load(tmp_path / "huge.toml", {})
+        assert tracemalloc.get_traced_memory()[1] < 32 * 2**20
+    finally:
+        tracemalloc.stop()

@@ -22,6 +22,12 @@ SEASON = WindowSpec("season:s4", start="2026-11-30T13:00:00Z", end="2027-02-28T1
     ("spec", "normal"),
     [
         (WindowSpec("all"), WindowSpec("all")),
+        (
+            WindowSpec("season:s4", start="2027-03-01 12:00:00Z", end="2027-03-02 13:00:00+01:00"),
+            WindowSpec(
+                "season:s4", start="2027-03-01T12:00:00.000Z", end="2027-03-02T12:00:00.000Z"
+            ),
+        ),
         (WindowSpec("day", grace="600s", keep="192h"), WindowSpec("day")),
         (WindowSpec("day", grace="3600s", keep="24h"), WindowSpec("day", grace="1h", keep="1d")),
         (WindowSpec("hour", grace="0m", keep="90s"), WindowSpec("hour", grace="0s", keep="90s")),
