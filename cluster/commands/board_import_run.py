@@ -22,10 +22,17 @@ from cluster.commands.terminal import CommandError, plural, progress_bar, safe, 
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
-from cluster.commands.transfer.sources import FileSource, RedisSource, Source, is_redis_url
+from cluster.commands.transfer.sources import (
+    RESULT_TIMES,
+    FileSource,
+    RedisSource,
+    Source,
+    is_redis_url,
+)
 from cluster.commands.transfer.spool import Spool, temporary_database
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.records import NULLS, Field, InputError, rereadable
+from cluster.tables.fields import Field
+from cluster.tables.records import NULLS, InputError, rereadable
 from cluster.tables.table import Conventions, Table
 
 CLOSED_SHOWN_MAX = 10
@@ -53,6 +60,7 @@ class _FileOptions:
     apostrophes: str | None
     uneven_rows: bool
     json_key: str | None
+    header: str | None
 
 
 def run_import(
@@ -117,6 +125,7 @@ def _file_source(
         options.apostrophes,
         options.uneven_rows,
         options.json_key,
+        options.header,
     )
     file, name = stack.enter_context(rereadable(path))
     table = Table(file, fields, conventions, name)
@@ -165,11 +174,7 @@ def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
     for name, header in headers.items():
         option = f"--score-column {name}=HEADER" if columns else "--score-column"
         fields[name] = Field((header,), option=option, is_number=True)
-    times: tuple[str, ...] = (
-        "at",
-        "reached_at",
-        *(("timestamp", "date") if options.results else ()),
-    )
+    times = ("at", "reached_at", *(RESULT_TIMES if options.results else ()))
     times = (options.at_column,) if options.at_column else times
     is_required = options.results or bool(options.at_column)
     fields["at"] = Field(times, is_required, "--at-column", (*NULLS, "null"))
@@ -220,6 +225,7 @@ def _report(summary: Summary) -> str:
         "superseded by a correction, or by a better or newer score": summary.superseded,
         "with a group or tier that was not applied": summary.groups_kept,
         "rounded": summary.rounded,
+        "skipped: no score": summary.skipped,
         "skipped: the member was erased": summary.erased,
         "skipped: no open window contains the date": summary.too_late,
     }

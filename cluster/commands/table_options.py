@@ -36,10 +36,17 @@ _uneven_rows_option = click.option(
 )
 _json_key_option = click.option(
     "--json-key",
-    help="Key of the rows in a JSON object, such as data.rows. Default: its only list of rows.",
+    help="Key of the rows in JSON, such as data.rows, or . for the top level. Default: the only"
+    " set of rows.",
+)
+_header_option = click.option(
+    "--header",
+    metavar="NAMES",
+    help="Column names of a CSV file without a header, in order and separated by commas.",
 )
 
 
 def reader_options(command: Command) -> Command:
     """Add the options that every importer passes to `Conventions`."""
+    command = _header_option(command)
     return _quotes_option(_apostrophes_option(_uneven_rows_option(_json_key_option(command))))

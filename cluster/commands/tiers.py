@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -17,7 +18,6 @@ from cluster.commands.table_options import reader_options
 from cluster.commands.terminal import CommandError, dry_run_option, plural, safe, say
 
 BATCH_ROWS = 5_000
-ERRORS_SHOWN_MAX = 10
 _SOURCES = {
     "result": "by the window that ended at {since}",
     "administrator": "set by an administrator",
@@ -82,6 +82,8 @@ def import_tiers(
     tiers, and rows without a tier are skipped. Run an interrupted import again to finish it.
     """
     from cluster.commands.transfer.retries import with_retries
+    from cluster.commands.transfer.spool import temporary_database
+    from cluster.commands.transfer.tier_import import spool_tiers
 
     groupings = api.get(f"/v1/boards/{segment(board)}")["definition"].get("groups", ())
     names = [
@@ -89,19 +91,20 @@ def import_tiers(
     ]
     if not names:
         raise CommandError(f"board {board!r} has no grouping {league!r} with tiers")
-    tiers, skipped = _read(source, names, options)
     counts = Counter(changed=0, unchanged=0, erased=0)
-    rows = ({"member": member, "tier": name} for member, name in tiers.items())
-    while not dry_run and (batch := list(islice(rows, BATCH_ROWS))):
-        answer = with_retries(partial(api.send, "POST", _path(board, league), {"tiers": batch}))
-        erased = len(answer["refused"])
-        counts.update(changed=answer["changed"], unchanged=answer["unchanged"], erased=erased)
-    total = plural(len(tiers), "tier")
+    with closing(temporary_database()) as spool:
+        count, skipped = spool_tiers(spool, source, names, options)
+        rows = ({"member": m, "tier": name} for m, name in spool.execute("SELECT * FROM tiers"))
+        while not dry_run and (batch := list(islice(rows, BATCH_ROWS))):
+            answer = with_retries(partial(api.send, "POST", _path(board, league), {"tiers": batch}))
+            erased = len(answer["refused"])
+            counts.update(changed=answer["changed"], unchanged=answer["unchanged"], erased=erased)
+    total = plural(count, "tier")
     text = f"imported {total}: " + ", ".join(f"{n:,} {name}" for name, n in counts.items() if n)
     lines = [f"read {total}, all valid" if dry_run else text]
     lines += [f"  {skipped:,} skipped: no tier"] * bool(skipped)
     lines += ["Nothing was changed."] * dry_run
-    summary = {"dry_run": dry_run, "rows": len(tiers), "skipped": skipped, **counts}
+    summary = {"dry_run": dry_run, "rows": count, "skipped": skipped, **counts}
     api.show(summary, lambda: "\n".join(lines))
 
 
@@ -132,54 +135,6 @@ def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
         say("warning: an earlier window may still change these tiers", err=True)
     text = f"{plural(count, 'tier')} written to {output}"
     api.show({"rows": count, "pending": pending}, lambda: text)
-
-
-def _read(source: str, names: list[str], options: dict[str, Any]) -> tuple[dict[str, str], int]:
-    """Each member's tier, and how many rows have none. Raises CommandError if any is invalid."""
-    from agent.entry import check_in_path, name_bytes
-    from agent.errors import Refused
-    from cluster.tables.records import NULLS, Field, InputError, rereadable
-    from cluster.tables.table import Conventions, Table
-
-    fields = {
-        name: Field((options.pop(f"{name}_column"),), option=f"--{name}-column")
-        for name in ("member", "tier")
-    }
-    tiers, errors, skipped = dict[str, str](), list[InputError](), 0
-    no_tier = {"", "null", *NULLS} - {*names}
-    try:
-        with rereadable(Path(source)) as (path, shown):
-            table = Table(path, fields, Conventions(**options), shown)
-            for record in table.records:
-                try:
-                    member = table.text(record, "member")
-                    check_in_path(name_bytes(member), "member")
-                    if str(record.values.get("tier", "")).strip() in no_tier:
-                        skipped += 1
-                        continue
-                    name = table.choice(record, "tier", names)
-                    if (earlier := tiers.setdefault(member, name)) != name:
-                        cause = f"an earlier row gives {member!r:.60} the tier {earlier!r}"
-                        errors.append(table.error(record, "tier", f"{cause}; keep only one"))
-                except InputError as error:
-                    errors.append(error)
-                except Refused as error:
-                    errors.append(table.error(record, "member", error.text))
-    except InputError as error:
-        raise CommandError(safe(str(error))) from None
-    if errors:
-        heading = f"{plural(len(errors), 'invalid row')}; nothing was imported"
-        raise CommandError(
-            "\n  ".join([heading, *(safe(str(e)) for e in errors[:ERRORS_SHOWN_MAX])])
-        )
-    if skipped and not tiers:
-        hint = "select the tiers with --tier-column"
-        raise CommandError("no row has a tier; nothing was imported", hint)
-    if not tiers:
-        raise CommandError("the source contains no rows; nothing was imported")
-    for warning in table.warnings.values():
-        say(f"warning: {safe(warning)}", err=True)
-    return tiers, skipped
 
 
 def _path(board: str, league: str) -> str:

@@ -35,7 +35,8 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
-from cluster.tables.records import NULLS, Field, InputError, Record, rereadable
+from cluster.tables.fields import Field
+from cluster.tables.records import NULLS, InputError, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 REGIONS_MAX = 8

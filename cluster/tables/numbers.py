@@ -10,7 +10,8 @@ _PATTERNS = {
     mark: re.compile(
         rf"[+-]?(?=[{mark}]?\d)"
         rf"(\d{{0,40}}"
-        rf"|[1-9]\d{{0,2}}(?P<group>[{group} '])\d{{3}}((?P=group)\d{{3}}){{0,9}}{lakhs})"
+        r"|(?!.*[eE])"  # scientific notation does not group digits
+        rf"([1-9]\d{{0,2}}(?P<group>[{group} '])\d{{3}}((?P=group)\d{{3}}){{0,9}}{lakhs}))"
         rf"([{mark}]\d*)?([eE][+-]?\d{{1,3}})?"
     )
     for mark, group, lakhs in ((".", ",", r"|[1-9]\d?(,\d\d){1,9},\d{3}"), (",", ".", ""))

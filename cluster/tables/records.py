@@ -7,31 +7,36 @@ import csv
 import gzip
 import json
 import re
+import shlex
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from io import TextIOWrapper
-from itertools import chain, islice
+from itertools import chain
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from agent.text_files import encoding_of
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field
 from cluster.tables.json_reader import JsonReader
+from cluster.tables.json_rows import JsonRows, LayoutError
 from cluster.tables.quotes import joins_rows, needlessly_quoted
+from cluster.tables.splits import SplitValues, splits_text
 
 HEADER_LINES_MAX = 50
 ROW_CHARS_MAX = 2**20
 COLUMNS_MAX = 2**14  # as in Excel
 NULLS = ("NULL", "\\N")  # as databases write them
 _HEADER_CHARS_MAX = 100
-_KEYS_SHOWN_MAX = 10
+_PIECE_CHARS_MAX = ROW_CHARS_MAX + len("\r\n")
+_NUMBER = re.compile(r"\s*[+-]?\d[\d.,: ]*")
 _DELIMITERS = ",;\t|"
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
-_JSON_ARRAY = re.compile(r"\[\s*([{\]]|$)")
+_JSON_ARRAY = re.compile(r'\[\s*([{\]]|\[\s*["\d]|$)')
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
@@ -44,34 +49,19 @@ class InputError(Exception):
     """Input is unusable. The message names the source and, if known, the line and column."""
 
 
-class Field(NamedTuple):
-    """A column to read: its accepted headers by preference, and the option that renames it.
-
-    In a CSV file, the spellings in `nulls` are empty cells. In JSON, `""` is a value if
-    the field `keeps_empty`. A field that `is_hint` only informs warnings: its column never causes
-    an error, and remains `unread`.
-    """
-
-    headers: tuple[str, ...]
-    required: bool = True
-    option: str = ""
-    nulls: tuple[str, ...] = ()
-    keeps_empty: bool = False
-    is_number: bool = False
-    is_hint: bool = False
-
-
 class Layout(NamedTuple):
     """Decides between two plausible readings of a file's rows, which are otherwise rejected.
 
     quotes: `csv` or `literal`.
     uneven_rows: extra empty cells and missing last cells are not caused by an unquoted delimiter.
-    json_key: the dotted key of the rows in a JSON object.
+    json_key: the dotted key of the rows in a JSON document; `.` for the document itself.
+    header: the comma-separated column names of a CSV file that has no header.
     """
 
     quotes: str | None = None
     uneven_rows: bool = False
     json_key: str | None = None
+    header: str | None = None
 
 
 class Record(NamedTuple):
@@ -83,6 +73,10 @@ class Record(NamedTuple):
     line: int
     values: dict[str, Any]
     fields: Container[str]
+
+    def is_blank(self, field: str) -> bool:
+        """Whether the value is missing, empty or a spelling of null."""
+        return str(self.values.get(field, "")).strip() in ("", "null", *NULLS)
 
 
 @contextmanager
@@ -127,13 +121,14 @@ class Records:
         self._has_bom = False
 
     def __iter__(self) -> Iterator[Record]:
+        csv.field_size_limit(max(csv.field_size_limit(), _PIECE_CHARS_MAX))
         pieces = self._pieces()
         try:
             head = _head(pieces)
             start = "".join(head).lstrip()
             has_json_suffix = _JSON_SUFFIXES & set(map(str.lower, self.path.suffixes))
             if _JSON_ARRAY.match(start) or start.startswith("{") or has_json_suffix:
-                yield from self._json_records(self._json_rows(start[:1], chain(head, pieces)))
+                yield from self._json_records()
             elif start or any(map(str.strip, pieces)):
                 yield from self._csv_records(head, pieces)
         except (OSError, EOFError, zlib.error, UnicodeError) as error:
@@ -153,13 +148,13 @@ class Records:
     def unread_column(self, header: str) -> str | None:
         """The file's spelling of a header, if it has that column and no field selects it."""
         unread = [*self.unread]
-        return next((unread[index] for index in _matches(Field((header,)), unread)), None)
+        return next((unread[index] for index in Field((header,)).matches(unread)), None)
 
     def _error(self, line: int, cause: str) -> InputError:
         return InputError(f"{self.name}:{line}: {cause}")
 
     def _pieces(self) -> Generator[str, None, None]:
-        """Yield lines, splitting those that reach ROW_CHARS_MAX."""
+        """Yield lines, splitting those that exceed ROW_CHARS_MAX."""
         with self.path.open("rb") as file:
             stream = gzip.GzipFile(fileobj=file) if file.peek(2)[:2] == b"\x1f\x8b" else file
             magic = stream.peek(4)
@@ -168,92 +163,75 @@ class Records:
                 raise InputError(f"{self.name}: is a workbook or archive; save it as CSV (UTF-8)")
             with TextIOWrapper(stream, encoding_of(magic), "surrogateescape", newline="") as text:
                 number = 1
-                for piece in iter(partial(text.readline, ROW_CHARS_MAX), ""):
+                for piece in iter(partial(text.readline, _PIECE_CHARS_MAX), ""):
                     if invalid := _NOT_TEXT.search(piece):
                         cause = f"character {invalid.end()} is not UTF-8 text; save it as UTF-8"
                         raise self._error(number, cause)
-                    is_split = len(piece) == ROW_CHARS_MAX
+                    is_split = len(piece) == _PIECE_CHARS_MAX
                     if (is_split or number % 1_000 == 0) and file.seekable():
                         self.bytes_read = file.tell()
                     number += not is_split
                     yield piece
 
-    def _json_rows(self, first: str, pieces: Iterator[str]) -> Iterator[tuple[int, Any]]:
-        """Yield the rows of an array, of an array within an object, or of consecutive objects."""
-        key = self.reopened()._key_of_rows() if first == "{" else None
-        with self._json_reader(pieces) as reader:
-            rows = reader.elements() if first == "[" else reader.values()
-            if key is not None:
-                rows = (row for its, array in reader.arrays() if its == key for row in array)
-            for row in rows:
-                yield reader.line, row
-            if not reader.is_at_end():
-                raise self._error(reader.line, "invalid JSON: unexpected text after the rows")
-
     @contextmanager
-    def _json_reader(self, pieces: Iterator[str]) -> Iterator[JsonReader]:
-        reader = JsonReader(pieces, _DECODER, ROW_CHARS_MAX)
-        try:
-            yield reader
-        except UnicodeError:
-            raise
-        except (ValueError, RecursionError) as error:
-            raise self._error(reader.line, f"invalid JSON: {error}") from None
+    def _json_reader(self) -> Iterator[JsonReader]:
+        with closing(self._pieces()) as pieces:
+            reader = JsonReader(pieces, _DECODER, ROW_CHARS_MAX)
+            try:
+                yield reader
+            except UnicodeError:
+                raise
+            except (ValueError, RecursionError) as error:
+                raise self._error(reader.line, f"invalid JSON: {error}") from None
+            except LayoutError as error:
+                place = f"{self.name}:{error.line}" if error.line else self.name
+                raise InputError(f"{place}: {error}") from None
 
-    def _key_of_rows(self) -> str | None:
-        """The key of the rows within the file's first object; None if that object is a row."""
-        chosen = self._layout.json_key
-        with closing(self._pieces()) as pieces, suppress(ValueError, RecursionError):
-            first, *more = islice(JsonReader(pieces, _DECODER, ROW_CHARS_MAX).values(), 2)
-            if chosen is None and (more or self._has_required(first)):
-                return None
-        lists: dict[bool, list[str]] = {True: [], False: []}  # by whether they fit the fields
-        with closing(self._pieces()) as pieces, self._json_reader(pieces) as reader:
-            for key, elements in reader.arrays():
-                if key == chosen:
-                    return key
-                if isinstance(row := next(elements, None), dict):
-                    keys = lists[self._has_required(row)]
-                    keys += [key] * (len(keys) < _KEYS_SHOWN_MAX)
-            if chosen is None and not reader.is_at_end():
-                return None
-        keys = lists[True] or lists[False]
-        if chosen is None and len(keys) < 2:
-            return next(iter(keys), None)
-        cause = "has several lists of objects" if chosen is None else f"has no list {chosen!r}"
-        choices = ", ".join(f"{key!r:.60}" for key in keys) or "none found"
-        raise InputError(f"{self.name}: {cause}; select one with --json-key ({choices})")
-
-    def _has_required(self, row: dict[str, Any]) -> bool:
-        names = [*_flattened(row)]
-        return all(_matches(field, names) for field in self.fields.values() if field.required)
-
-    def _json_records(self, documents: Iterable[tuple[int, Any]]) -> Iterator[Record]:
+    def _json_records(self) -> Iterator[Record]:
+        if self._layout.header is not None:
+            raise InputError(f"{self.name}: is JSON, but --header applies only to CSV")
+        rows = JsonRows(self.fields, self._layout.json_key)
+        for step in rows.locate, rows.require_fields:
+            with self._json_reader() as reader:
+                step(reader)
         names: list[str] = []
         indexes: dict[str, int] = {}
-        for number, row in documents:
-            if not isinstance(row, dict):
-                raise self._error(number, "not a JSON object; expected one object per row")
-            document = _flattened(row)
-            if names != list(document):
-                names = list(document)
-                indexes = self._select(names, number)
-            cells = list(document.values())
-            record = _record(number, cells, indexes)
-            for name, index in indexes.items():
-                if cells[index] == "" and self.fields[name].keeps_empty:
-                    record.values[name] = ""
-            yield record
-        unseen = {name for name, field in self.fields.items() if field.required} - self.selected
-        if names and unseen:
-            raise InputError(f"{self.name}: no row has a field {self.headers[min(unseen)]!r}")
+        with self._json_reader() as reader:
+            for line, row in rows.read(reader):
+                if names != list(row):
+                    names = list(row)
+                    indexes = self._select(names, line)
+                cells = list(row.values())
+                record = _record(line, cells, indexes)
+                for name, index in indexes.items():
+                    if cells[index] == "" and self.fields[name].keeps_empty:
+                        record.values[name] = ""
+                yield record
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""
-        skipped, self.delimiter = self._find_header(head)
-        rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
-        header = next(rows)
+        if self._layout.header is None:
+            skipped, self.delimiter = self._find_header(head)
+            rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
+            header = next(rows)
+        else:
+            header = self._given_header(self._layout.header, head)
+            rows = self._csv_rows(chain(head, rest), 1, header[1][0])
         return header, (row for row in rows if "".join(row[2]).strip() and row[2] != header[2])
+
+    def _given_header(self, text: str, head: list[str]) -> _Row:
+        """The header as the file would have it. Sets the delimiter that gives rows its length."""
+        names = [name.strip() for name in text.split(",")]
+        if missing := self._missing(names):
+            raise InputError(f"--header has no column {missing[0].headers[0]!r}")
+
+        def fitting_rows(delimiter: str) -> tuple[int, int]:
+            widths = [len(self._cells(head[index:], delimiter)) for index in range(len(head))]
+            return widths.count(len(names)), sum(width > 1 for width in widths)
+
+        self.delimiter = max("\t;,|", key=fitting_rows)  # `ann;4,5` has a decimal comma
+        is_spaced = all(f"{self.delimiter} " in line for line in head if line.strip())
+        return 1, [(self.delimiter + " " * is_spaced).join(names)], names
 
     def _csv_records(self, head: list[str], rest: Iterable[str]) -> Iterator[Record]:
         (line, (header_text, *_), header), rows = self._csv_table(head, rest)
@@ -266,9 +244,12 @@ class Records:
         required = {indexes[name] for name, field in fields.items() if field.required}
         required_end = max(required, default=-1) + 1
         filled_end = max(required - nullable.keys(), default=-1) + 1
-        number_at = min(
-            (indexes[n] for n, field in fields.items() if field.is_number), default=None
-        )
+        numbers = {indexes[name] for name, field in fields.items() if field.is_number}
+        number_at = min(numbers, default=None)
+        splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
+        if self._layout.header is None and any(_NUMBER.fullmatch(header[i]) for i in numbers):
+            cause = "the header has a number as the name of the scores; if it is a row"
+            self.warnings["header"] = str(self._error(line, f"{cause}, pass --header"))
         is_export = self.is_export and self.delimiter == ","
         checks_quotes = self._layout.quotes is None and not is_export
         is_plain_tsv = self.delimiter == "\t" and '"' not in header_text
@@ -289,17 +270,20 @@ class Records:
                 if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
                     cause = f"the quotes around {value!r:.60} may be part of the value"
                     raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
+            splits.add(line, "".join(texts), cells[:named])
             for index, nulls in nullable.items():
                 if index < len(cells) and cells[index].strip() in nulls:
                     cells[index] = ""
             yield _record(line, cells, present)
+        if not self._layout.uneven_rows and (warning := splits.warning()):
+            self.warnings["split"] = str(self._error(*warning))
 
     def _check_short_row(self, row: _Row, named: int) -> None:
         """Accept a row without its last cells, unless it may be a sentence such as a footer."""
         line, texts, cells = row
         if self._layout.uneven_rows:
             return
-        if _splits_text(cells):
+        if splits_text(cells):
             cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
             raise self._error(line, f"{cause}, or pass --uneven-rows")
         if not texts[-1].endswith(("\n", "\r")):
@@ -309,7 +293,7 @@ class Records:
     def _check_padded_row(self, row: _Row, named: int) -> None:
         """Reject extra empty cells that an unquoted delimiter may have shifted out of the row."""
         line, _, cells = row
-        if not self._layout.uneven_rows and (_splits_text(cells) or not self._is_padded_alike):
+        if not self._layout.uneven_rows and (splits_text(cells) or not self._is_padded_alike):
             cause = f"expected {named} columns, found {len(cells)}"
             remedy = f"quote values that contain {self.delimiter!r}"
             raise self._error(line, f"{cause}; {remedy}, or pass --uneven-rows if none does")
@@ -331,7 +315,7 @@ class Records:
             nonlocal row_chars
             for text in lines:
                 row_chars += len(text)  # quoted line breaks let a row span any number of lines
-                if row_chars >= ROW_CHARS_MAX:
+                if row_chars - len(text) + len(text.rstrip("\r\n")) > ROW_CHARS_MAX:
                     raise csv.Error(f"row exceeds {ROW_CHARS_MAX:,} characters")
                 texts.append(text)
                 yield text
@@ -364,30 +348,45 @@ class Records:
         candidates = []
         for index in range(len(head)):
             for delimiter in _DELIMITERS:
-                reader = csv.reader(
-                    head[index:], delimiter=delimiter, quotechar=self._quote, skipinitialspace=True
-                )
-                try:
-                    cells = [cell for cell in next(reader)[:COLUMNS_MAX] if cell]
-                except csv.Error:
-                    cells = []
-                missing = [
-                    field
-                    for field in self.fields.values()
-                    if field.required and not _matches(field, cells)
-                ]
-                if not missing:
+                cells = [cell for cell in self._cells(head[index:], delimiter) if cell]
+                if not (missing := self._missing(cells)):
                     return index, delimiter
-                candidates.append((len(missing), -len(cells), index, missing[0], cells[:20]))
-        _, _, index, field, cells = min(candidates)
-        remedy = f"; select one with {field.option}" if field.option else ""
-        found = ", ".join(repr(cell[:40]) for cell in cells) or "empty lines"
-        raise self._error(index + 1, f"no column {field.headers[0]!r} among {found}{remedy}")
+                shown = cells[:NAMES_SHOWN_MAX]
+                candidates.append((len(missing), -len(cells), index, missing, shown))
+        _, _, index, missing, cells = min(candidates)
+        raise self._error(index + 1, self._no_header(missing, cells))
+
+    def _no_header(self, missing: list[Field], cells: list[str]) -> str:
+        """The error for the likeliest header line, which may be the first row instead."""
+        field, required = missing[0], self._missing([])
+        cause = f"no column {field.not_among(cells)}"
+        is_number = [_NUMBER.fullmatch(cell) is not None for cell in cells]
+        if not any(is_number) and (missing != required or len(cells) < len(required)):
+            return cause
+        remedy = "name all columns in order with --header"
+        if len(cells) == len(required) == 2:
+            is_reversed = required[1].is_number and is_number == [True, False]
+            names = ",".join(each.headers[0] for each in required[:: -1 if is_reversed else 1])
+            remedy = f"name the columns in order, as in --header {shlex.quote(names)}"
+        if not any(is_number):
+            return f"{cause}; if this line is a row, {remedy}"
+        option = f" (if it is the header, pass {field.option})" if field.option else ""
+        return f"no column {field.headers[0]!r}, and this line looks like a row; {remedy}{option}"
+
+    def _cells(self, lines: list[str], delimiter: str) -> list[str]:
+        """The cells of the first row, if it is valid."""
+        rows = csv.reader(lines, delimiter=delimiter, quotechar=self._quote, skipinitialspace=True)
+        with suppress(csv.Error):
+            return next(rows)[:COLUMNS_MAX]
+        return []
+
+    def _missing(self, header: Sequence[str]) -> list[Field]:
+        return [f for f in self.fields.values() if f.required and not f.matches(header)]
 
     def _select(self, header: Sequence[str], line: int) -> dict[str, int]:
         indexes = {}
         for name, field in self.fields.items():
-            matches = _matches(field, header)
+            matches = field.matches(header)
             if len(matches) > 1 and not field.is_hint:
                 raise self._error(line, f"duplicate column {header[matches[0]]!r}")
             if matches:
@@ -412,39 +411,9 @@ def _head(lines: Iterator[str]) -> list[str]:
     return head
 
 
-def _splits_text(cells: Sequence[str]) -> bool:
-    """Whether a delimiter is followed by a space, as in `Lee, Ann`, unlike those of the header."""
-    return any(cell.startswith(" ") and cell.strip() for cell in cells[1:])
-
-
-def _flattened(row: dict[str, Any]) -> dict[str, Any]:
-    """Turn the API's nested `groups` and score columns into fields of the row."""
-    row = dict(row)
-    if isinstance(row.get("groups", ""), dict | None):
-        groups = row.pop("groups") or {}
-        row |= {f"groups.{name}": each for name, each in groups.items()}
-    if isinstance(row.get("score"), dict):
-        row.update(row.pop("score"))
-    return row
-
-
 def _record(line: int, cells: Sequence[Any], indexes: Mapping[str, int]) -> Record:
     values = {name: cells[i] for name, i in indexes.items() if cells[i] not in ("", None)}
     return Record(line, values, indexes)
-
-
-def _matches(field: Field, header: Sequence[str]) -> list[int]:
-    for name in map(_normalized, field.headers):
-        if indexes := [index for index, cell in enumerate(header) if _normalized(cell) == name]:
-            return indexes
-    return []
-
-
-def _normalized(header: str) -> str:
-    header = header.lstrip("\ufeff").strip().casefold()
-    if header.startswith("groups."):  # a-b and a_b are different groupings
-        return header
-    return re.sub(r"[\s_-]+", "_", header)
 
 
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -15,8 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
-from cluster.tables.records import Field, InputError, Layout, Record, Records
+from cluster.tables.records import InputError, Layout, Record, Records
 from cluster.tables.text import is_enclosed, unescape
 from cluster.tables.times import time_readings, unix_ms
 
@@ -34,6 +35,7 @@ class Conventions:
     apostrophes: str | None = None
     uneven_rows: bool = False
     json_key: str | None = None
+    header: str | None = None
 
 
 class Table:
@@ -45,7 +47,7 @@ class Table:
     def __init__(
         self, path: Path, fields: Mapping[str, Field], conventions: Conventions, name: str = ""
     ) -> None:
-        layout = Layout(conventions.quotes, conventions.uneven_rows, conventions.json_key)
+        layout = Layout(*(getattr(conventions, option) for option in Layout._fields))
         self.records = Records(path, fields, layout, name)
         self.warnings = self.records.warnings
         self._read_number = partial(number_readings, durations=conventions.durations)

@@ -17,7 +17,8 @@ from agent.errors import Refused
 from cluster.commands.transfer.spool import Row, Spool
 from cluster.commands.transfer.totals import ColumnSums
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.records import ROW_CHARS_MAX, Field, InputError
+from cluster.tables.fields import Field
+from cluster.tables.records import ROW_CHARS_MAX, InputError
 from cluster.tables.table import Conventions, Table
 from cluster.tables.text import csv_line, escape, json_cell, unescape
 
@@ -213,6 +214,9 @@ def test_date_spellings(tmp_path, text):
         ("number", ["1'234.567"], {}, 1234.567),
         ("number", ["12,34,567"], {}, 1234567),
         ("number", ["1e+06"], {}, 1_000_000),
+        *(("number", [cell], {}, 75.25) for cell in ("7.525E+01", "7,525E+01", "7.525e1")),
+        ("number", ["1.234E+03"], {}, 1234),
+        ("number", ["1.250E-01"], {}, 0.125),
         ("number", ["59.900", "1'23.456"], {"durations": True}, 59.9),
         ("number", ["59,900", "1:23,456"], {"durations": True}, 59.9),
         *(
@@ -292,10 +296,12 @@ def test_json_array_may_be_one_long_line(tmp_path):
         assert read(tmp_path, json.dumps(document).encode()) == [(str(n), n) for n in range(400)]
 
 
-def test_single_json_row_with_a_list_is_a_row(tmp_path):
+def test_json_row_that_contains_rows_needs_an_option(tmp_path):
     row = {"player_id": "ann", "score": 5, "rivals": [{"player_id": "bob", "score": 3}]}
     content = json.dumps(row).encode()
-    assert read(tmp_path, content) == [("ann", 5)]
+    with pytest.raises(InputError, match=r"in:1: .*--json-key rivals.*--json-key \. "):
+        read(tmp_path, content)
+    assert read(tmp_path, content, json_key=".") == [("ann", 5)]
     assert read(tmp_path, content, json_key="rivals") == [("bob", 3)]
     with pytest.raises(InputError, match=r"--json-key .*rivals"):
         read(tmp_path, content, json_key="rival")
@@ -383,3 +389,122 @@ def test_content_keys_are_a_stored_format():
         for line in (2, 3):
             spool.add(Row(line, "ann", 45, 1000, read_ms=1000))
         assert [row.key for row in spool] == [f"import-1000-46770cd65f649fda-{n}" for n in (1, 2)]
+
+
+def read_members(tmp_path, text, score="score", **conventions):
+    (tmp_path / "in").write_text(text)
+    fields = {"member": Field(("member",)), "score": Field((score,), is_number=True)}
+    fields["data"] = Field(("data",), required=False)
+    table = Table(tmp_path / "in", fields, Conventions(**conventions))
+    rows = [(table.text(row, "member"), table.number(row, "score")) for row in table.records]
+    return rows, [*table.warnings.values()]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"items": [{"id": 1}], "rival": {"member": "bob", "score": 3}},
+        {"modes": {"solo": {"score": 1}, "duo": {"score": 2}}},
+        {"data": {"beat": [{"member": "bob", "score": 3}]}},
+    ],
+)
+def test_json_row_with_other_nested_values_is_a_row(tmp_path, row):
+    text = json.dumps({"member": "ann", "score": 5} | row)
+    assert read_members(tmp_path, text) == ([("ann", 5)], [])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"id": 7, "xp": 85}',
+        '{"user": "ann", "xp": 85}',
+        '{"user": 7, "xp": 85}\n{"user": 8, "xp": 3}',
+        '{"user": "ann", "modes": {"solo": {"score": 1}}}\n{"user": "bob", "modes": {}}',
+        '{"member": "ann", "modes": {"solo": {"score": 1}}}',
+        '{"version": 2, "ann": {"score": 1}}',
+    ],
+)
+def test_field_names_are_not_read_as_members(tmp_path, text):
+    with pytest.raises(InputError, match="no row has a field"):
+        read_members(tmp_path, text)
+
+
+def test_keyed_object_does_not_mix_objects_and_values(tmp_path):
+    with pytest.raises(InputError, match=r"in:2: .*'version'"):
+        read_members(tmp_path, '{"ann": {"score": 1},\n"version": 2}', json_key=".")
+
+
+@pytest.mark.parametrize("form", ["values", "objects", "nested", "pages"])
+def test_json_forms_larger_than_the_buffer(tmp_path, form):
+    rows = [(f"{n:0999}", n) for n in range(4_000)]
+    objects = {member: {"score": n, "items": [{"id": n}]} for member, n in rows}
+    documents = {
+        "values": [dict(rows)],
+        "objects": [objects],
+        "nested": [{"log": [*objects], "users": objects, "version": 2}],
+        "pages": [{"rows": [{"member": m, "score": n} for m, n in rows[i::2]]} for i in (0, 1)],
+    }
+    assert sorted(read_members(tmp_path, "".join(map(json.dumps, documents[form])))[0]) == rows
+
+
+@pytest.mark.parametrize("cell", ["{}", '"{}"'])
+def test_cell_may_fill_the_longest_row(tmp_path, cell):
+    row = f"ann,5,{cell}"
+    longest = "member,score,note\r\n" + row.format("x" * (ROW_CHARS_MAX - len(row) + 2))
+    assert read_members(tmp_path, f"{longest}\r\nbob,3,")[0] == [("ann", 5), ("bob", 3)]
+    with pytest.raises(InputError, match=r"in:2: .*1,048,576"):
+        read_members(tmp_path, longest.replace("ann", "anna") + "\r\n")
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("member,score,note\nann,1,200\nbob,950\n", 2),
+        ("member,score,note\nbob,950\nann,4,5\n", 3),
+        ("member,score,note,more\nbob,950,hi\nann,1,200,hi\n", 3),
+        ("score,member,note\n1,Lee, Ann\n2,bob\n", 2),
+        ("member,score,level\nann,1,200\nbob,950,3\n", None),
+        ('member,score,note\nann,1,"200"\nbob,950\n', None),
+        ("member;score;note\nann;1;200\nbob;950\n", None),
+        ("member,score,note\nann,1,hi\nbob,950\n", None),
+    ],
+)
+def test_warning_if_a_longer_row_may_split_a_value(tmp_path, text, line):
+    warnings = read_members(tmp_path, text)[1]
+    assert [f"in:{line}: " in warning for warning in warnings] == [True] * bool(line)
+    assert read_members(tmp_path, text, uneven_rows=True)[1] == []
+
+
+@pytest.mark.parametrize(
+    "text", ["AAA;4,5\nBBB;3,0", "\nAAA\t4.5\nBBB\t3\n", "AAA, 4.5\nBBB, 3", 'AAA,"4,5"\nBBB,3']
+)
+def test_header_option_detects_the_delimiter(tmp_path, text):
+    assert read_members(tmp_path, text, header="member,score") == ([("AAA", 4.5), ("BBB", 3)], [])
+
+
+@pytest.mark.parametrize(
+    ("text", "header"), [("AAA,9", "member,xp"), ("AAA,9", ""), ('{"AAA": 9}', "member,score")]
+)
+def test_unusable_header_option_is_rejected(tmp_path, text, header):
+    with pytest.raises(InputError, match="--header"):
+        read_members(tmp_path, text, header=header)
+
+
+def test_warning_if_the_header_of_scores_is_a_number(tmp_path):
+    rows, (warning,) = read_members(tmp_path, "member,9\nBBB,3\n", score="9")
+    assert rows == [("BBB", 3)]
+    assert "--header" in warning
+
+
+def test_rows_within_one_member_are_not_chosen_silently(tmp_path):
+    text = json.dumps({"ann": {"xp": 1, "pets": {"cat": {"score": 3}}}, "bob": {"xp": 2}})
+    with pytest.raises(InputError, match=r"--json-key \('\.', 'ann\.pets'\)"):
+        read_members(tmp_path, text)
+
+
+def test_large_set_of_rows_does_not_hide_the_next(tmp_path):
+    user = {"score": 1} | {f"a{i}": {f"b{j}": j for j in range(30)} for i in range(30)}
+    text = json.dumps({"g1": {f"u{n}": user for n in range(400)}, "g2": {"ann": {"score": 5}}})
+    with pytest.raises(InputError, match=r"--json-key \('g1', 'g2'\)"):
+        read_members(tmp_path, text)
+    assert read_members(tmp_path, text, json_key="g2")[0] == [("ann", 5)]

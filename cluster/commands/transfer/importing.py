@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from agent.boards.definition import Definition
+from agent.crdt.total import NEVER_MS
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -34,6 +35,7 @@ _PROBE_DATA = '"tallyring import probe"'
 class Summary:
     """The outcome. The counts from `duplicates` to `too_late` add up to `rows`.
 
+    `skipped` counts the rows without a score.
     `closed` counts the results that missed each closed window; `too_late` those that missed all.
     `rounded` counts the values that `--round` changed, and `groups_kept` the rows whose member
     stays in another group than they name.
@@ -48,6 +50,7 @@ class Summary:
     unchanged: int = 0
     superseded: int = 0
     erased: int = 0
+    skipped: int = 0
     too_late: int = 0
     closed: dict[str, int] = field(default_factory=dict)
     rounded: int = 0
@@ -72,7 +75,7 @@ class Import:
         self._path = f"/v1/boards/{segment(self.board)}"
         self._format = self.definition.entry_format
         self._errors: list[str] = []
-        self._error_count = 0
+        self._error_count = self._outscored = 0
         self._repeats_live: Row | None = None
 
     def run(self, spool: Spool, *, dry_run: bool) -> Summary:
@@ -89,13 +92,14 @@ class Import:
             self._send(rows(), total, dry_run=True)
         summary = self._send(rows(), total, dry_run=dry_run)
         summary.warnings[:0] = self.source.warnings
-        if self.window is None and (similar := spool.similar_members()):
-            pair = " and ".join(map(ascii, similar))
-            summary.warnings.append(f"similar IDs such as {pair} count as different members")
+        summary.warnings += spool.warnings()
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
             summary.warnings.append(NOTHING_COUNTS)
         summary.superseded += total - summary.rows  # by a later row with the same time
-        summary.rows, summary.duplicates = spool.added, spool.added - total
+        summary.superseded += self._outscored
+        summary.duplicates = spool.added - total - self._outscored
+        summary.skipped = self.source.skipped
+        summary.rows = spool.added + summary.skipped
         return summary
 
     def _may_repeat_live(self, newest: Row) -> bool:
@@ -106,14 +110,44 @@ class Import:
             for number, row in enumerate(self.source.rows()):
                 if isinstance(row, InputError):
                     self._reject(str(row))
-                elif (earlier_line := spool.add(row)) is not None:
-                    self._reject(f"{self._place(row)}: {_conflict(row, earlier_line)}")
+                elif (earlier := spool.add(row)) is not None:
+                    self._resolve(spool, earlier, row)
                 if number % BATCH_ROWS == 0:
                     self.progress("Reading", *self.source.progress())
         except InputError as error:
             self._reject(str(error))
         if not spool.added and not self._errors:
-            self._reject(f"{self.source.name}: contains no rows")
+            cause = "no row has a score; select the scores with --score-column"
+            cause = cause if self.source.skipped else "contains no rows"
+            self._reject(f"{self.source.name}: {cause}")
+
+    def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
+        """Keep the better of a member's rows on a `best` board; reject any other conflict."""
+        rule, is_dated = self.definition.rule, self.source.is_dated(row)
+        is_in_window = self.window == "all" or not is_dated
+        conflict = f"member {row.member!r:.60} has different values in line {earlier.line}"
+        if not row.line:
+            cause = "the score changed while the set was read; stop its writers first"
+        elif row.key:
+            cause = f"{conflict} for the same ID {row.key!r:.60}"
+        elif self.definition.results is not None:
+            cause = f"{conflict}; this board keeps results, so it needs dated rows and --results"
+        elif rule == "best" and is_in_window and row.groups == earlier.groups:
+            self._outscored += 1
+            if self._order(row) < self._order(earlier):
+                spool.replace(row)
+            return
+        elif is_dated and rule in ("best", "latest"):
+            others = " without --window" * (self.window != "all")
+            cause = f"{conflict}; keep one row per member, or pass --results{others}"
+        else:
+            cause = f"{conflict}; keep one row per member, with its current score"
+        self._reject(f"{self._place(row)}: {cause}")
+
+    def _order(self, row: Row) -> tuple[int, int]:
+        """The best score comes first, then the earliest time."""
+        at_ms = NEVER_MS if row.at_ms is None else row.at_ms
+        return row.score if self.definition.low else -row.score, at_ms
 
     def _send(self, rows: Iterable[Row], total: int, *, dry_run: bool) -> Summary:
         summary = Summary(self.board, self.window, dry_run)
@@ -241,15 +275,6 @@ class Import:
             lines.append(f"and {self._error_count - len(self._errors):,} more")
         document = {"detail": detail, "count": self._error_count, "errors": self._errors}
         raise CommandError("\n  ".join(lines), document=document)
-
-
-def _conflict(row: Row, earlier_line: int) -> str:
-    if not row.line:
-        return "the score changed while the set was read; stop its writers first"
-    conflict = f"member {row.member!r:.60} has different values in line {earlier_line}"
-    if row.key:
-        return f"{conflict} for the same ID {row.key!r:.60}"
-    return f"{conflict}; keep one row per member, or pass --results"
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

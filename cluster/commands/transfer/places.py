@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from agent.boards.definition import TIMED_TIES, Definition
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.spool import Row
-from cluster.tables.records import Field, Record
+from cluster.tables.fields import Field
+from cluster.tables.records import Record
 
 PLACE = "~place"  # the field's name, which no column of a board can have
 PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)

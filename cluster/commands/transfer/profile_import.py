@@ -22,13 +22,15 @@ from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client, require_type
+from cluster.commands.transfer.spellings import similar_members
 from cluster.commands.transfer.spool import temporary_database
-from cluster.tables.records import NULLS, Field, InputError, Record, rereadable
+from cluster.tables.fields import Field
+from cluster.tables.records import NULLS, InputError, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
 ERRORS_SHOWN_MAX = 10
-_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key")
+_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key", "header")
 _NO_NAME = ("", "null", *NULLS)
 
 
@@ -46,6 +48,7 @@ class SourceOptions(NamedTuple):
     apostrophes: str | None
     uneven_rows: bool
     json_key: str | None
+    header: str | None
 
 
 @dataclass(slots=True)
@@ -130,6 +133,7 @@ def _spool(spool: sqlite3.Connection, rows: _Rows, summary: Summary) -> None:
         raise CommandError("the source contains no rows; nothing was imported")
     (summary.rows,) = spool.execute("SELECT count(*) FROM profiles").fetchone()
     summary.duplicates = valid - summary.rows
+    summary.warnings += similar_members(spool, "profiles")
 
 
 def _checked(member: str, name: str, data: Any) -> _Row:

@@ -26,16 +26,22 @@ from cluster.tables.table import Table
 
 SCAN_COUNT = 2_000
 REDIS_TIMEOUT_S = 30.0
+RESULT_TIMES = ("timestamp", "date")  # headers that are read only with --results
 
 
 class Source(Protocol):
     """Rows to import. `name` identifies the source in messages and contains no password.
 
-    `warnings` says what was left out, once all rows are read.
+    `warnings` says what was left out, and `skipped` counts the rows without a score, once all rows
+    are read.
     """
 
     name: str
     warnings: list[str]
+    skipped: int
+
+    def is_dated(self, row: Row) -> bool:
+        """Whether --results would find a time for a row that was just read."""
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error. Raises InputError if reading cannot continue."""
@@ -62,6 +68,7 @@ class FileSource:
     ) -> None:
         self.name = table.records.name
         self.warnings: list[str] = []
+        self.skipped = 0
         self._table = table
         self._validator = validator
         self._total_row = total_row
@@ -77,13 +84,17 @@ class FileSource:
         self._sums = ColumnSums(len(validator.decimals))
         self._data_ignored = 0
 
+    def is_dated(self, row: Row) -> bool:
+        """Whether the row has a time, or the file has a column of times that is not read."""
+        return row.at_ms is not None or any(map(self._table.records.unread_column, RESULT_TIMES))
+
     def progress(self) -> tuple[int, int]:
         """Return bytes read and the file size."""
         return self._table.records.bytes_read, self._table.records.path.stat().st_size
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error."""
-        for record, following in pairwise(chain(self._table.records, [None])):
+        for record, following in pairwise(chain(self._scored_records(), [None])):
             assert record is not None
             try:
                 if following is not None or not self._skips_total(record):
@@ -102,6 +113,13 @@ class FileSource:
             cause = "it is not JSON" if self._keeps_data else "this board does not store data"
             rows = plural(self._data_ignored, "row")
             self.warnings.append(f"the `data` of {rows} is left out: {cause}")
+
+    def _scored_records(self) -> Iterator[Record]:
+        for record in self._table.records:
+            if all(map(record.is_blank, self._validator.decimals)):
+                self.skipped += 1
+            else:
+                yield record
 
     def _skips_total(self, last: Record) -> bool:
         """Whether to skip the last row. Raises InputError if the user must decide."""
@@ -188,10 +206,15 @@ class RedisSource:
     def __init__(self, url: str, key: str, validator: Validator) -> None:
         self.name = f"Redis key {key!r}"
         self.warnings: list[str] = []
+        self.skipped = 0
         self._url = url
         self._key = key
         self._validator = validator
         self._scanned = self._members = 0
+
+    def is_dated(self, row: Row) -> bool:
+        """A sorted set has no times."""
+        return row.at_ms is not None
 
     def progress(self) -> tuple[int, int]:
         """Return the members read and the size of the set."""

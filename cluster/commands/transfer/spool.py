@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-import unicodedata
 from collections.abc import Iterator
 from hashlib import sha256
 from itertools import count, groupby
 from operator import itemgetter
 from typing import NamedTuple
+
+from cluster.commands.transfer.spellings import similar_groups, similar_members
 
 CACHE_KIB = 32 * 1024
 MINUTE_MS = 60_000
@@ -42,10 +43,6 @@ def temporary_database() -> sqlite3.Connection:
     return database
 
 
-def _folded(member: str) -> str:
-    return unicodedata.normalize("NFKC", member).casefold().rstrip(".")
-
-
 class Spool:
     """Rows, unique by member and key.
 
@@ -65,8 +62,8 @@ class Spool:
         self.added = 0
         self.has_data = False
 
-    def add(self, row: Row) -> int | None:
-        """Store a row, or return the line of an earlier row that contradicts it."""
+    def add(self, row: Row) -> Row | None:
+        """Store a row, or return an earlier row that contradicts it."""
         part = ""  # separates results that differ only in data that is not part of their key
         if self._content_keys:
             content = f"{row.member}\0{row.score}\0{row.named_data or ''}".encode()
@@ -84,8 +81,16 @@ class Spool:
         )
         if stored.rowcount:
             return None
-        query = "SELECT line FROM rows WHERE member = ? AND key = ?"
-        return int(self._database.execute(query, (row.member, row.key)).fetchone()[0])
+        query = "SELECT * FROM rows WHERE member = ? AND key = ?"
+        earlier = self._database.execute(query, (row.member, row.key)).fetchone()
+        return Row(*earlier[: len(Row._fields)])
+
+    def replace(self, row: Row) -> None:
+        """Store a row that `add` did not, in place of the earlier one."""
+        self._database.execute(
+            "UPDATE rows SET line = ?, score = ?, at_ms = ?, data = ? WHERE member = ? AND key = ?",
+            (row.line, row.score, row.at_ms, row.data, row.member, row.key),
+        )
 
     def __len__(self) -> int:
         if self._content_keys:
@@ -127,14 +132,9 @@ class Spool:
             end_ms = end_ms if next_ms is None else min(end_ms, next_ms)
             yield row._replace(at_ms=min(row.at_ms + tied, end_ms) - 1)
 
-    def similar_members(self) -> tuple[str, str] | None:
-        """Two members that differ only in case, Unicode form or final periods, if there are any."""
-        self._database.create_function("folded", 1, _folded)
-        pair: tuple[str, str] | None = self._database.execute(
-            "SELECT min(member), max(member) FROM (SELECT DISTINCT member FROM rows)"
-            " GROUP BY folded(member) HAVING count(*) > 1"
-        ).fetchone()
-        return pair
+    def warnings(self) -> list[str]:
+        """Name members and groups that occur in two spellings."""
+        return [*similar_members(self._database, "rows"), *similar_groups(self._database, "rows")]
 
     def newest(self) -> Row:
         """Return the row with the latest time."""

@@ -340,7 +340,7 @@ async def test_bad_input_and_dry_runs_write_nothing(regions, cli, file, old_redi
     for row, place in {
         "bob,1.5,": "3: XP",
         "bob,-1,": "3: XP",
-        "bob,,": "3: XP",
+        "bob,-,": "3: XP",
         "..,1,": "3: Member",
         "ann,2,": "3: member",
         "Total,1,": "3",

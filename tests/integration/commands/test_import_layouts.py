@@ -1,6 +1,9 @@
 """The importers of scores, profiles and tiers read ordinary files, and read them alike."""
 
 import json
+import re
+import shlex
+import time
 from itertools import count
 
 import pytest
@@ -15,6 +18,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 NUMBERS = count()
 STANDINGS = [{"member": "ann", "VALUE": "5"}, {"member": "bob", "VALUE": "3"}]
 BOTH = {"ann": "5", "bob": "3"}
+KEYED = {"ann": {"VALUE": "5", "items": [{"id": 1}]}, "bob": {"VALUE": "3", "items": [{"id": 2}]}}
+CLUB = {"member": "club", "VALUE": "0", "members": STANDINGS}
 PLACES = "place,member,score\n1,ann,300\n2,bob,300\n3,cy,300\n"
 
 
@@ -59,7 +64,8 @@ async def importer(request, game, cli, file):
 
     async def run(text, *options):
         file.write_text(text.replace("VALUE", column))
-        result = await cli.call(*command, file, *options)
+        result = await cli.call(*command, file, *(o.replace("VALUE", column) for o in options))
+        run.warnings = result.stderr
         if result.exit_code:
             return " ".join(result.stderr.split())
         if column == "score":
@@ -82,10 +88,21 @@ async def importer(request, game, cli, file):
         json.dumps({"name": "Cup", "data": {"tags": [1], "rows": STANDINGS}, "n": 2}, indent=2),
         json.dumps({"prizes": [{"coins": 1}], "standings": STANDINGS}),
         "\n".join(json.dumps(row, indent=2) for row in STANDINGS),
+        json.dumps(BOTH),
+        json.dumps(KEYED, indent=2),
+        json.dumps({"version": 2, "guild": {"users": KEYED}}),
+        json.dumps({f"-N{n}": row for n, row in enumerate(STANDINGS)}),
+        json.dumps({"me": STANDINGS[0], "page": {"rows": STANDINGS}}),
+        "".join(json.dumps([row]) for row in STANDINGS),
+        "\n".join(json.dumps({"items": rows}) for rows in (STANDINGS[:1], STANDINGS[1:], [])),
+        "member,VALUE\ncy,\nann,5\ndee,NULL\nbob,3\n",
+        json.dumps(BOTH | {"cy": None}),
+        pytest.param(f"member,VALUE,note\nann,5,{'x' * 200_000}\nbob,3,\n", id="long cell"),
     ],
 )
 async def test_ordinary_files_need_no_option(importer, text):
     assert await importer(text) == BOTH
+    assert not importer.warnings
 
 
 @pytest.mark.parametrize(
@@ -94,6 +111,8 @@ async def test_ordinary_files_need_no_option(importer, text):
         ("member,VALUE,country\nann,5,DE,\nbob,3,FR\n", ["--uneven-rows"]),
         ('member,VALUE,note\nann,5,"Ace\nbob,3,Cy"\n', ["--quotes", "literal"]),
         (json.dumps({"old": STANDINGS[:1], "a": {"new": STANDINGS}}), ["--json-key", "a.new"]),
+        (json.dumps({"g1": KEYED, "g2": {"cy": KEYED["ann"]}}), ["--json-key", "g1"]),
+        ("x,5,ann\ny,3,bob\n", ["--header", ",VALUE,member"]),
     ],
 )
 async def test_file_with_two_readings_names_the_deciding_option(importer, text, option):
@@ -162,3 +181,157 @@ async def test_tier_rows_that_conflict_are_empty_or_differ_in_case(game, cli, fi
     summary = await cli.answers(*command)
     assert (summary["rows"], summary["changed"], summary["skipped"]) == (2, 2, 2)
     assert await tiers() == ["gold", "silver", "PRO"]
+
+
+def suggested(option, message):
+    """The first use of an option in a message, as a shell would split it."""
+    return shlex.split(re.search(rf"{option} ('[^']*'|\S+)", message)[0])
+
+
+@pytest.mark.parametrize(
+    ("text", "option"),
+    [
+        (json.dumps(CLUB), "--json-key"),
+        (json.dumps([CLUB | {"members": []}, CLUB]), "--json-key"),
+        (json.dumps({"top clubs": [CLUB]}), "--json-key"),
+        (json.dumps(CLUB | {"members": {"1": STANDINGS[0], "2": STANDINGS[1]}}), "--json-key"),
+        ("\n".join(json.dumps(CLUB | {"members": [row]}) for row in STANDINGS), "--json-key"),
+        (json.dumps([{"items": [row]} for row in STANDINGS]), "--json-key"),
+        (json.dumps({"version": 2, "config": {"a": 1}, "scores": BOTH}), "--json-key"),
+        (json.dumps({"scores": BOTH}), "--json-key"),
+        (json.dumps(BOTH | {"id": None}), "--json-key"),
+        ("ann,5\nbob,3\n", "--header"),
+        ("ann;5\nbob;3\n", "--header"),
+    ],
+)
+async def test_following_the_hint_imports_every_member(importer, text, option):
+    assert await importer(text, *suggested(option, await importer(text))) == BOTH
+
+
+async def test_error_lists_nested_fields_that_can_be_selected(importer):
+    text = json.dumps([{"user": {"id": member}, "VALUE": value} for member, value in BOTH.items()])
+    error = await importer(text)
+    assert "'user.id'" in error
+    assert "--member-column" in error
+    assert await importer(text, "--member-column", "user.id") == BOTH
+
+
+@pytest.mark.parametrize("text", ["ROWS", '{"users": ROWS}', '{"version": 2, "users": ROWS}'])
+async def test_error_lists_the_fields_of_keyed_rows(importer, text):
+    text = text.replace("ROWS", json.dumps(KEYED).replace("VALUE", "xp"))
+    error = await importer(text)
+    assert "'xp'" in error
+    assert await importer(text, re.search(r"--\w+-column", error)[0], "xp") == BOTH
+
+
+async def test_array_of_arrays_is_not_mistaken_for_csv(importer):
+    assert "not a JSON object" in await importer('[["ann", "5"]]')
+
+
+async def test_keys_do_not_replace_a_misspelled_member_column(importer):
+    assert "'usr'" in await importer(json.dumps(KEYED), "--member-column", "usr")
+
+
+async def test_page_without_rows_is_rejected(importer):
+    error = await importer(json.dumps({"items": STANDINGS}) + '\n{"error": "rate limit"}')
+    assert "in.txt:2: " in error
+    assert "'items'" in error
+
+
+async def test_warning_for_members_that_differ_only_in_case(importer, game):
+    assert await importer("member,VALUE\nAnn,3\nann,5\n") == {"Ann": "3", "ann": "5"}
+    await game.delete_profile("Ann")
+    assert "'Ann' and 'ann'" in importer.warnings
+
+
+async def test_warning_for_groups_that_differ_only_in_case(game, cli, file):
+    await game.define("countries", rule="sum", groups=[{"name": "country"}, {"name": "clan"}])
+    command = ("board", "import", "countries", file, "--dry-run")
+    file.write_text("member,score,groups.country,groups.clan\nann,1,DE,De\nbob,2,de,\n")
+    (warning,) = (await cli.answers(*command))["warnings"]
+    assert "'DE' and 'de'" in warning
+    file.write_text(file.read_text().replace(",de,", ",DE,"))
+    assert (await cli.answers(*command))["warnings"] == []
+
+
+async def scores(game, board, window="all"):
+    return {row.member: row.score for row in await game.top(board, window=window)}
+
+
+@pytest.mark.parametrize(
+    ("text", "column"),
+    [
+        ('{"ann": 85}', "xp"),
+        ('{"ann": {"xp": 85, "level": 2}}', "xp"),
+        ('{"ann": {"stats": {"xp": 85}}}', "stats.xp"),
+        ('{"member": "ann", "score": {"total": 85}}', "score.total"),
+    ],
+)
+async def test_score_column_selects_a_json_field(game, cli, file, text, column):
+    board = await new_board(game)
+    file.write_text(text)
+    await cli.says("board", "import", board, file, "--score-column", column)
+    assert await scores(game, board) == {"ann": 85}
+
+
+async def test_first_row_is_not_offered_as_a_header(game, cli, file):
+    board = await new_board(game)
+    file.write_text("9,AAA\n3,BBB\n")
+    error = await cli.fails("board", "import", board, file)
+    assert "'AAA'" not in error
+    await cli.says("board", "import", board, file, *suggested("--header", error))
+    assert await scores(game, board) == {"AAA": 9, "BBB": 3}
+
+
+async def test_rows_without_a_score_are_counted(game, cli, file):
+    board = await new_board(game)
+    command = ("board", "import", board, file)
+    for rows, option in (("ann,", "--score-column"), ("al,1\nTotal,1\nEnd,", "--total-row")):
+        file.write_text(f"member,score\n{rows}\n")
+        assert option in await cli.fails(*command)
+    file.write_text("member,score\nann,\nbob,155\n")
+    summary = await cli.answers(*command)
+    assert (summary["rows"], summary["imported"], summary["skipped"]) == (2, 1, 1)
+    assert "1 skipped: no score" in await cli.says(*command)
+    assert await scores(game, board) == {"bob": 155}
+
+
+@pytest.mark.parametrize(("order", "best"), [("high", 60), ("low", 7)])
+@pytest.mark.parametrize("window", ["all", "year"])
+async def test_best_board_keeps_the_best_row(game, cli, file, order, best, window):
+    board = f"b{next(NUMBERS)}"
+    await game.define(board, rule="best", order=order, windows=[window])
+    file.write_text("member,score\nann,12\nann,60\nann,7\nann,30\n")
+    summary = await cli.answers("board", "import", board, file, "--window", window)
+    assert (summary["rows"], summary["imported"], summary["superseded"]) == (4, 1, 3)
+    assert await scores(game, board, window) == {"ann": best}
+
+
+async def test_best_row_keeps_its_data_and_the_earliest_time(game, cli, file):
+    columns = [{"name": "laps", "min": 0, "max": 9}]
+    columns.append({"name": "time", "min": 0, "max": 99, "order": "low"})
+    await game.define("laps", rule="best", columns=columns)
+    rows = ["ann,3,50,2026-01-01,1", "ann,3,40,2026-01-03,2", "ann,3,40,2026-01-02,3", "bob,,,,"]
+    file.write_text("\n".join(["member,laps,time,at,data", *rows, "cy,1,,,"]))
+    assert "in.txt:6: time" in await cli.fails("board", "import", "laps", file)
+    file.write_text("\n".join(["member,laps,time,at,data", *rows]))
+    await cli.says("board", "import", "laps", file)
+    (row,) = await game.top("laps")
+    assert (row.score, row.data) == ({"laps": 3, "time": 40}, 3)
+
+
+@pytest.mark.parametrize(
+    ("rule", "column", "score"),
+    [("best", "date", 60), ("latest", "at", 12), ("latest", "note", None), ("sum", "at", None)],
+)
+async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, column, score):
+    board = f"b{next(NUMBERS)}"
+    await game.define(board, rule=rule, windows=["year"])
+    now_ms = time.time_ns() // 10**6
+    rows = f"ann,99,2020-01-01\nann,60,{now_ms}\nann,12,{now_ms}\n"
+    file.write_text(f"member,score,{column}\n{rows}")
+    error = await cli.fails("board", "import", board, file, "--window=year")
+    assert ("--results" in error) == (score is not None)
+    if score is not None:
+        await cli.says("board", "import", board, file, "--results")
+        assert await scores(game, board, "year") == {"ann": score}

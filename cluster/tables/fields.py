@@ -1,0 +1,47 @@
+"""The columns that an importer reads, and how they are matched to a file's headers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+NAMES_SHOWN_MAX = 20
+
+
+class Field(NamedTuple):
+    """A column to read: its accepted headers by preference, and the option that renames it.
+
+    In a CSV file, the spellings in `nulls` are empty cells. In JSON, `""` is a value if
+    the field `keeps_empty`. A field that `is_hint` only informs warnings: its column never causes
+    an error, and remains `unread`.
+    """
+
+    headers: tuple[str, ...]
+    required: bool = True
+    option: str = ""
+    nulls: tuple[str, ...] = ()
+    keeps_empty: bool = False
+    is_number: bool = False
+    is_hint: bool = False
+
+    def matches(self, header: Sequence[str]) -> list[int]:
+        """The indexes of the cells that have the field's most preferred name."""
+        for name in map(normalized, self.headers):
+            if indexes := [index for index, cell in enumerate(header) if normalized(cell) == name]:
+                return indexes
+        return []
+
+    def not_among(self, names: Iterable[str]) -> str:
+        """The end of the error for a file that has only the columns `names`."""
+        listed = ", ".join(repr(name[:40]) for name in names) or "empty lines"
+        remedy = f"; select one with {self.option}" if self.option else ""
+        return f"{self.headers[0]!r} among {listed}{remedy}"
+
+
+def normalized(header: str) -> str:
+    """The form in which headers are compared."""
+    header = header.lstrip("\ufeff").strip().casefold()
+    if header.startswith("groups."):  # a-b and a_b are different groupings
+        return header
+    return re.sub(r"[\s_-]+", "_", header)

@@ -1,0 +1,257 @@
+"""Finds the rows of a JSON file.
+
+A file has one or more documents, such as the pages of an API. Its rows are the documents
+themselves, the elements of an array, or the values of a keyed object, whose keys are members.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized
+from cluster.tables.json_reader import JsonReader
+
+ROOT = "."
+_MEMBER = Field(("member",))  # the column that has the keys of a keyed object
+_ID = Field(("id",))
+_KEY_CHARS_MAX = 1_000
+_Rows = Iterator[tuple[int, dict[str, Any]]]
+
+
+class LayoutError(Exception):
+    """Valid JSON has no rows, or several plausible sets of them. `line` is 0 for the whole file."""
+
+    def __init__(self, cause: str, line: int = 0) -> None:
+        super().__init__(cause)
+        self.line = line
+
+
+class _Table(NamedTuple):
+    """An array of objects, or an object of objects.
+
+    `fitting` counts its sampled rows with the required fields. `is_alike` is whether its rows look
+    like rows whatever their fields are called.
+    """
+
+    key: str
+    is_keyed: bool
+    fitting: int
+    is_alike: bool
+
+    def contains(self, other: _Table) -> bool:
+        return other.key != self.key and (self.key == ROOT or other.key.startswith(f"{self.key}."))
+
+
+class JsonRows:
+    """The rows under the dotted key `chosen`, or in the only plausible place.
+
+    Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
+    """
+
+    def __init__(self, fields: Mapping[str, Field], chosen: str | None) -> None:
+        self._required = [field for field in fields.values() if field.required]
+        self._member = fields.get("member", _MEMBER)
+        self._value = next((f.headers[0] for f in self._required if f is not self._member), "")
+        self._data = fields.get("data", Field(("data",)))
+        headers = (normalized(name) for field in fields.values() for name in field.headers)
+        self._dotted = [name for name in headers if "." in name and not name.startswith("groups.")]
+        self._chosen = chosen
+        self._key = ROOT if chosen is None else chosen
+        self._is_keyed = False if chosen is None else None  # None until the first object is seen
+        self._tables: list[_Table] = []
+        self._opening = ""
+        self._other_key = ""  # an object that may be keyed, to suggest in an error
+
+    def locate(self, reader: JsonReader) -> None:
+        """Infer from the first document where the rows are."""
+        self._opening = reader.peek()
+        if self._opening != "{":
+            return
+        first = reader.outline()
+        self._tables = [*self._tables_in(first, keys_are_members=True)]
+        if self._chosen is not None or self._fits(first):
+            return
+        names = [*self._flattened(first)]
+        has_field = any(field.matches(names) for field in self._required)
+        is_single = not reader.peek()
+        may_be_keyed = is_single and not has_field
+        tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]
+        candidates = _fitting(tables)
+        if not candidates and (is_single or not has_field):
+            candidates = _outermost([table for table in tables if table.is_alike])
+        if len(candidates) > 1:
+            raise LayoutError(f"has several sets of rows; {_choose(candidates)}")
+        if candidates:
+            self._key, self._is_keyed = candidates[0].key, candidates[0].is_keyed
+            return
+        self._is_keyed = may_be_keyed and _is_keyed(first)
+        if sizes := {name: len(each) for name, each in first.items() if isinstance(each, dict)}:
+            self._other_key = max(sizes, key=sizes.__getitem__)[:_KEY_CHARS_MAX]
+        elif is_single and not self._is_keyed:
+            self._other_key = ROOT
+
+    def require_fields(self, reader: JsonReader) -> None:
+        """Raise LayoutError if there are rows, but none has one of the required fields."""
+        unseen, first = self._required, None
+        for _, row in self.read(reader):
+            first, names = first or row, [*row]
+            if not (unseen := [field for field in unseen if not field.matches(names)]):
+                return
+        if first is not None:
+            cause = unseen[0].not_among(islice(_leaves(first), NAMES_SHOWN_MAX))
+            if key := self._other_key:
+                keys = "the outermost keys" if key == ROOT else f"the keys of {key!r:.60}"
+                cause += f"; if {keys} are the members, pass --json-key {shlex.quote(key)}"
+            raise LayoutError(f"no row has a field {cause}")
+
+    def read(self, reader: JsonReader) -> _Rows:
+        """Yield each row with its line. Selected nested fields have dotted names."""
+        while reader.peek():
+            for line, row in self._rows_under(reader, ""):
+                yield line, self._flattened(row)
+
+    def _rows_under(self, reader: JsonReader, path: str) -> _Rows:
+        """Search the next value for the rows. `path` is its key, with a dot after each name."""
+        opening, line, has_rows = reader.peek(), reader.line, True
+        target = "" if self._key == ROOT else f"{self._key}."
+        if path == target and (opening in ("[", "{") or not path):
+            is_array = opening == "[" and (bool(path) or self._opening == "[")
+            yield from self._rows_of(reader, is_array=is_array)
+        elif opening == "[":
+            for _ in reader.elements():
+                yield from self._rows_under(reader, path)
+        elif opening == "{":
+            has_rows = False
+            for name in reader.names():
+                if target.startswith(f"{path}{name}."):
+                    has_rows = True
+                    yield from self._rows_under(reader, f"{path}{name}.")
+                else:
+                    reader.skip()
+        else:
+            has_rows = reader.value() is None
+        if not has_rows:
+            remedy = "remove it if it is not a page of rows"
+            if self._chosen is not None and all(t.key != self._key for t in self._tables):
+                remedy = _choose(self._tables)
+            raise LayoutError(f"the value has no rows under {self._key!r:.60}; {remedy}", line)
+
+    def _rows_of(self, reader: JsonReader, *, is_array: bool) -> _Rows:
+        if is_array:
+            return (self._row(reader) for _ in reader.elements())
+        if self._is_keyed is None and reader.peek() == "{":
+            self._is_keyed = not self._member.matches([*self._flattened(reader.preview() or {})])
+        return self._keyed_rows(reader) if self._is_keyed else iter([self._row(reader)])
+
+    def _row(self, reader: JsonReader) -> tuple[int, dict[str, Any]]:
+        reader.peek()
+        line, row = reader.line, reader.value()
+        if not isinstance(row, dict):
+            raise LayoutError("not a JSON object; expected one object per row", line)
+        if self._chosen is None and not {list, dict}.isdisjoint(map(type, row.values())):
+            self._reject_inner_rows(row, line)
+        return line, row
+
+    def _reject_inner_rows(self, row: dict[str, Any], line: int) -> None:
+        """A club with a list of members has the fields of a row too."""
+        for table in self._tables_in(row, keys_are_members=False):
+            if not table.fitting or table.key == ROOT:
+                continue
+            is_row, name = self._fits(row), table.key.partition(".")[0]
+            if is_row and (name == "data" or self._data.matches([name])):
+                continue
+            inner = table.key if self._key == ROOT else f"{self._key}.{table.key}"
+            remedy = f"pass --json-key {shlex.quote(inner[:_KEY_CHARS_MAX])} to import those"
+            if is_row:
+                remedy += f", or --json-key {shlex.quote(self._key)} to import the outer objects"
+            raise LayoutError(f"the object has rows under {table.key!r:.60}; {remedy}", line)
+
+    def _keyed_rows(self, reader: JsonReader) -> _Rows:
+        kinds = set()
+        for key in reader.names():
+            line, value = reader.line, reader.value()
+            if value is not None:
+                kinds.add(isinstance(value, dict))
+            if len(kinds) > 1 or isinstance(value, list):
+                cause = f"{key!r:.60} is not a member's row like the others"
+                raise LayoutError(f"{cause}; remove it, or select the rows with --json-key", line)
+            yield line, _with_key(key, value if isinstance(value, dict) else {self._value: value})
+
+    def _tables_in(
+        self, value: dict[str, Any], path: str = "", *, keys_are_members: bool
+    ) -> Iterator[_Table]:
+        if value and all(isinstance(child, dict | None) for child in value.values()):
+            rows = (_with_key(k, v) if keys_are_members else v for k, v in value.items() if v)
+            pair = [*islice(filter(None, value.values()), 2)]
+            is_alike = len(pair) == 2 and not pair[0].keys().isdisjoint(pair[1])
+            yield _Table(path[:-1] or ROOT, True, sum(map(self._fits, rows)), is_alike)
+        for name, child in value.items():
+            if isinstance(child, dict):
+                inner = f"{path}{name}."[:_KEY_CHARS_MAX]
+                yield from self._tables_in(child, inner, keys_are_members=keys_are_members)
+            elif isinstance(child, list) and child and isinstance(child[0], dict):
+                yield _Table(path + name, False, self._fits(child[0]), is_alike=True)
+
+    def _fits(self, row: dict[str, Any]) -> bool:
+        names = [*self._flattened(row)]
+        return all(field.matches(names) for field in self._required)
+
+    def _flattened(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Add the selected nested fields, and the API's nested `groups` and score columns."""
+        row = dict(self._nested(row, "")) | row if self._dotted else dict(row)
+        if isinstance(row.get("groups", ""), dict | None):
+            groups = row.pop("groups") or {}
+            row |= {f"groups.{name}": each for name, each in groups.items()}
+        if isinstance(row.get("score"), dict):
+            row.update(row.pop("score"))
+        return row
+
+    def _nested(self, value: dict[str, Any], path: str) -> Iterator[tuple[str, Any]]:
+        for name, child in value.items():
+            yield path + name, child
+            if isinstance(child, dict):
+                prefix = f"{normalized(path + name)}."
+                if any(header.startswith(prefix) for header in self._dotted):
+                    yield from self._nested(child, f"{path}{name}.")
+
+
+def _fitting(tables: list[_Table]) -> list[_Table]:
+    """Beside an array that fits, a single object with the same fields is metadata."""
+    has_array = any(table.fitting and not table.is_keyed for table in tables)
+    fitting = [t for t in tables if t.fitting > (1 if has_array and t.is_keyed else 0)]
+    if len(fitting) == 1 and not has_array:  # it may be a detail of one row, such as its pets
+        return [t for t in tables if t.is_alike and t.contains(fitting[0])] + fitting
+    return fitting
+
+
+def _outermost(tables: list[_Table]) -> list[_Table]:
+    """`tables` has each one directly before those that it contains."""
+    outer = tables[:1]
+    for table in tables[1:]:
+        if not outer[-1].contains(table):
+            outer.append(table)
+    return outer
+
+
+def _is_keyed(document: dict[str, Any]) -> bool:
+    """Whether the values are all numbers, all text or all objects, unlike those of one row."""
+    kinds = {type(value) for value in document.values() if value is not None}
+    return (kinds <= {int, float} or kinds in ({str}, {dict})) and not _ID.matches([*document])
+
+
+def _with_key(key: str, row: dict[str, Any]) -> dict[str, Any]:
+    """The key is the member, unless the row names one."""
+    return row if "member" in map(str.casefold, row) else {"member": key} | row
+
+
+def _leaves(value: dict[str, Any], path: str = "") -> Iterator[str]:
+    for name, child in value.items():
+        yield from _leaves(child, f"{path}{name}.") if isinstance(child, dict) else [path + name]
+
+
+def _choose(tables: list[_Table]) -> str:
+    keys = ", ".join(f"{table.key!r:.60}" for table in tables[:NAMES_SHOWN_MAX])
+    return f"select one with --json-key ({keys or 'none found'})"
