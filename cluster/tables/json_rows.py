@@ -89,7 +89,7 @@ class JsonRows:
             return
         self._is_keyed = may_be_keyed and _is_keyed(first)
         if sizes := {name: len(each) for name, each in first.items() if isinstance(each, dict)}:
-            self._other_key = max(sizes, key=sizes.__getitem__)[:_KEY_CHARS_MAX]
+            self._other_key = max(sizes, key=sizes.__getitem__)
         elif is_single and not self._is_keyed:
             self._other_key = ROOT
 
@@ -104,7 +104,7 @@ class JsonRows:
             cause = unseen[0].not_among(islice(_leaves(first), NAMES_SHOWN_MAX))
             if key := self._other_key:
                 keys = "the outermost keys" if key == ROOT else f"the keys of {key!r:.60}"
-                cause += f"; if {keys} are the members, pass --json-key {shlex.quote(key)}"
+                cause += f"; if {keys} are the members, pass {_option(key)}"
             raise LayoutError(f"no row has a field {cause}")
 
     def read(self, reader: JsonReader) -> _Rows:
@@ -164,9 +164,9 @@ class JsonRows:
             if is_row and (name == "data" or self._data.matches([name])):
                 continue
             inner = table.key if self._key == ROOT else f"{self._key}.{table.key}"
-            remedy = f"pass --json-key {shlex.quote(inner[:_KEY_CHARS_MAX])} to import those"
+            remedy = f"pass {_option(inner)} to import those"
             if is_row:
-                remedy += f", or --json-key {shlex.quote(self._key)} to import the outer objects"
+                remedy += f", or {_option(self._key)} to import the outer objects"
             raise LayoutError(f"the object has rows under {table.key!r:.60}; {remedy}", line)
 
     def _keyed_rows(self, reader: JsonReader) -> _Rows:
@@ -250,6 +250,11 @@ def _with_key(key: str, row: dict[str, Any]) -> dict[str, Any]:
 def _leaves(value: dict[str, Any], path: str = "") -> Iterator[str]:
     for name, child in value.items():
         yield from _leaves(child, f"{path}{name}.") if isinstance(child, dict) else [path + name]
+
+
+def _option(key: str) -> str:
+    key = key[:_KEY_CHARS_MAX]
+    return f"--json-key {shlex.quote(key) if key.isprintable() else repr(key)}"
 
 
 def _choose(tables: list[_Table]) -> str:

@@ -30,13 +30,12 @@ class SplitValues:
         """Include a row; `text` is its source."""
         self._widths.add(len(cells))
         for index in self._columns:
-            if self._suspect[0] < len(cells) > index + 1:
+            if len(cells) > max(self._suspect[0], index + 1):
                 pair = cells[index : index + 2]
                 value = self._delimiter.join(pair)
                 is_number = index in self._numbers
-                if (_SPLIT_NUMBER.fullmatch(value) if is_number else splits_text(pair)) and (
-                    value in text
-                ):
+                is_one = _SPLIT_NUMBER.fullmatch(value) if is_number else splits_text(pair)
+                if is_one and value in text:  # otherwise one of the cells is quoted
                     self._suspect = len(cells), line, value
 
     def warning(self) -> tuple[int, str] | None:

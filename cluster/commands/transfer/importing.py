@@ -35,10 +35,9 @@ _PROBE_DATA = '"tallyring import probe"'
 class Summary:
     """The outcome. The counts from `duplicates` to `too_late` add up to `rows`.
 
-    `skipped` counts the rows without a score.
     `closed` counts the results that missed each closed window; `too_late` those that missed all.
-    `rounded` counts the values that `--round` changed, and `groups_kept` the rows whose member
-    stays in another group than they name.
+    `rounded` counts the values that `--round` changed, `groups_kept` the rows whose member stays in
+    another group than they name, and `skipped` those without a score.
     """
 
     board: str
