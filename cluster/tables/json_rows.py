@@ -75,7 +75,8 @@ class JsonRows:
         if self._chosen is not None or self._fits(first):
             return
         names = [*self._flattened(first)]
-        has_field = any(field.matches(names) for field in self._required)
+        has_members = any(table.key == ROOT and table.fitting > 1 for table in self._tables)
+        has_field = not has_members and any(field.matches(names) for field in self._required)
         is_single = not reader.peek()
         may_be_keyed = is_single and not has_field
         tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]

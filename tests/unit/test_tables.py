@@ -515,3 +515,9 @@ def test_suggested_key_has_no_control_characters(tmp_path, rows):
     with pytest.raises(InputError, match="--json-key") as raised:
         read_members(tmp_path, json.dumps({"member": "club", "\x1b[2J": rows}) * 2)
     assert str(raised.value).isprintable()
+
+
+@pytest.mark.parametrize("member", ["member", "score", "id"])
+def test_key_may_be_spelled_like_a_field(tmp_path, member):
+    text = json.dumps({member: {"score": 1}, "ann": {"score": 2}})
+    assert read_members(tmp_path, text)[0] == [(member, 1), ("ann", 2)]
