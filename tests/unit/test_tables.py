@@ -510,10 +510,12 @@ def test_large_set_of_rows_does_not_hide_the_next(tmp_path):
     assert read_members(tmp_path, text, json_key="g2")[0] == [("ann", 5)]
 
 
-@pytest.mark.parametrize("rows", [{"ann": 1}, [{"member": "ann", "score": 1}]])
-def test_suggested_key_has_no_control_characters(tmp_path, rows):
+@pytest.mark.parametrize(
+    "document", [{"\x1b[2J": {"ann": 1}}, [{"\x1b[2J": [{"member": "ann", "score": 1}]}]]
+)
+def test_suggested_key_has_no_control_characters(tmp_path, document):
     with pytest.raises(InputError, match="--json-key") as raised:
-        read_members(tmp_path, json.dumps({"member": "club", "\x1b[2J": rows}) * 2)
+        read_members(tmp_path, json.dumps(document))
     assert str(raised.value).isprintable()
 
 
