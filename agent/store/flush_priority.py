@@ -8,9 +8,11 @@ RLIMIT_NICE. The idle class is therefore used only where the agent can undo it.
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 NICE = 5  # relative to the agent
 # A flush may be idle for this share of the time that its memtable took to fill, up to a limit. Even
@@ -42,6 +44,32 @@ def idle_priority(pid: int) -> Iterator[None]:
     finally:
         with suppress(OSError):  # it has exited
             os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))
+
+
+def end_idle_flush(folder: Path) -> None:
+    """End the idle class of a killed agent's flush process, or kill it where that is not allowed.
+
+    Nothing else would end it, and the next start waits for that process. Killing it loses nothing,
+    because the journal is kept until its flush is confirmed.
+    """
+    for process in Path("/proc").glob("[0-9]*") if sys.platform == "linux" else ():
+        pid = int(process.name)
+        with suppress(OSError):  # it has exited, or belongs to another user
+            if os.sched_getscheduler(pid) == os.SCHED_IDLE and _is_flush_of(process, folder):
+                try:
+                    os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))
+                except PermissionError:
+                    os.kill(pid, signal.SIGKILL)
+
+
+def _is_flush_of(process: Path, folder: Path) -> bool:
+    """A flush process holds the data directory open, as its lock."""
+    if b"agent.store.flush" in (process / "cmdline").read_bytes().split(b"\0"):
+        for descriptor in (process / "fd").iterdir():
+            with suppress(FileNotFoundError):  # it was just closed
+                if descriptor.samefile(folder):
+                    return True
+    return False
 
 
 def _can_raise_priority(pid: int) -> bool:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from agent.errors import StoreError
+from agent.store.flush_priority import end_idle_flush
 
 DATABASE = "tallyring.db"
 LOCK = "tallyring.lock"
@@ -76,6 +77,7 @@ def _wait_for_flush(folder: Path, on_wait: Callable[[], object]) -> None:
     """Before 3.51.3, SQLite can corrupt a file that two processes write and checkpoint at once."""
     if not _is_flushing(folder):
         return
+    end_idle_flush(folder)
     on_wait()
     deadline_s = time.monotonic() + FLUSH_WAIT_S
     while _is_flushing(folder):

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from contextlib import closing, suppress
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -14,6 +15,7 @@ from agent.store.lock import DATABASE, locked
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import IDENTITY
 from tests.integration.store.test_failed_sync import ROOT, count_members
+from tests.integration.store.test_flush_beside import can_raise_priority
 
 # Is killed with a flush request in the pipe of a flush process that is stopped.
 KILLED_AGENT = """
@@ -69,3 +71,31 @@ def test_the_folder_is_not_locked_before_an_orphaned_flush_ends(tmp_path, monkey
         with closing(SqliteStore(database, IDENTITY)) as store:
             assert not store.state().retired_because
     assert (tmp_path / "stderr").read_text() == ""
+
+
+@pytest.mark.skipif(not can_raise_priority(), reason="needs CAP_SYS_NICE or RLIMIT_NICE")
+def test_a_start_ends_the_idle_class_of_an_orphaned_flush(tmp_path, orphan):
+    os.sched_setscheduler(orphan.pid, os.SCHED_IDLE, os.sched_param(0))
+    policies = []
+
+    def record_policy():
+        policies.append(os.sched_getscheduler(orphan.pid))
+
+    (other := tmp_path / "other").mkdir()
+    with lock.flush_lock(other), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lock, "FLUSH_WAIT_S", 0)
+        with pytest.raises(StoreError, match="flush process"), locked(other, on_wait=record_policy):
+            pass
+    with locked(tmp_path, on_wait=lambda: (record_policy(), orphan.resume())):
+        assert policies == [os.SCHED_IDLE, os.SCHED_OTHER]
+        assert count_members(tmp_path / DATABASE) == 2
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the idle class is Linux's")
+def test_a_start_kills_an_orphaned_flush_that_must_stay_idle(tmp_path, monkeypatch, orphan):
+    os.sched_setscheduler(orphan.pid, os.SCHED_IDLE, os.sched_param(0))
+    monkeypatch.setattr(os, "sched_setscheduler", Mock(side_effect=PermissionError))
+    monkeypatch.setattr(lock, "FLUSH_WAIT_S", 30)
+    with locked(tmp_path), closing(SqliteStore(tmp_path / DATABASE, IDENTITY)) as store:
+        assert not store.state().retired_because
+        assert count_members(tmp_path / DATABASE) == 2
