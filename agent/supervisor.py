@@ -19,7 +19,9 @@ from agent.processes import CANNOT_START, ENDS, Child, Processes
 from agent.ranks.embedded import EmbeddedValkey
 from agent.shards import config_of
 from agent.store.lock import locked
-from agent.store.split import check_shards
+from agent.store.migration_room import check_room
+from agent.store.schema import pending_migrations
+from agent.store.split import check_shards, database_of
 from agent.tls import tls_of
 
 RANKS = "valkey"  # the process of the embedded server, which serves the others
@@ -41,6 +43,9 @@ def run(path: Path) -> int:
         return 0
     read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
     with locked(config.agent.data_dir) as lock:
+        # The shards migrate concurrently, and each one checks only its own share.
+        databases = (database_of(config, shard) for shard in config.served)
+        check_room({database: pending_migrations(database) for database in databases})
         return _run_shards(config, lock)
 
 

@@ -24,7 +24,6 @@ tallyring.db cells` can inspect a file that is in use.
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -35,6 +34,7 @@ from agent.errors import StoreError
 from agent.store.archive import Progress, in_silence
 from agent.store.key_index import rebuild_hashes
 from agent.store.log_blocks import rebuild_log
+from agent.store.migration_room import check_room
 from agent.store.runs import Sums, counted_sums
 
 if TYPE_CHECKING:
@@ -233,7 +233,7 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             if len(versions) < len(VERSIONS):
                 if versions:
-                    _check_room(path, versions)
+                    check_room({path: VERSIONS.keys() - versions})
                 _migrate(connection, progress if versions else in_silence)
             if problem := _find_wrong_type(connection):
                 raise StoreError(f"{path}: is corrupt ({problem}): {ELSEWHERE}")
@@ -383,18 +383,12 @@ def _versions_of(connection: sqlite3.Connection, path: Path) -> set[str]:
     return versions
 
 
-def _check_room(path: Path, versions: set[str]) -> None:
-    """Raise StoreError unless the disk has room for the pending migrations."""
-    size = path.stat().st_size
-    # The log's blocks and its overwritten index pass through the write-ahead log, and the blocks
-    # extend the file. Before the migration "journal", that index has to be written first.
-    needed = 2**20 + size * (1 if "journal" in versions else 2)
-    free = shutil.disk_usage(path.parent).free
-    if free < needed:
-        raise StoreError(
-            f"{path}: the upgrade needs {needed} bytes of free disk space, but only {free} are"
-            " available; no data was changed"
-        )
+def pending_migrations(path: Path) -> set[str]:
+    """The migrations that a file lacks; none if it is new or unusable, which opening it reports."""
+    with suppress(sqlite3.Error, StoreError), closing(open_reader(path)) as connection:
+        if versions := _versions_of(connection, path):
+            return VERSIONS.keys() - versions
+    return set()
 
 
 def _migrate(connection: sqlite3.Connection, progress: Progress) -> None:
