@@ -15,6 +15,7 @@ from agent.backups.erasure_list import ErasureTask
 from agent.backups.merging import BackupMerge
 from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
+from agent.boards.erasures import Erasures
 from agent.config import Config
 from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
@@ -75,7 +76,7 @@ class BackupSchedule:
         self._merge = BackupMerge(config, queue, readers.store.lists)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
-        self._erasures_done = 0
+        self._stored_erasures = Erasures()
         retry_s, survives = min(RETRY_S, config.backup.every_ms / 1_000), (StoreError, OSError)
         self._loop = BackgroundLoop("backups", self._turn, retry_s=retry_s, survives=survives)
         self._erasure_loop = BackgroundLoop(
@@ -101,6 +102,10 @@ class BackupSchedule:
             return False
         waited_s = time.monotonic() - self._began_s if self.taken_ms is None else age_s
         return waited_s > OVERDUE_INTERVALS * self.every_s
+
+    def has_stored_erasure(self, name: bytes) -> bool | None:
+        """Whether this process has found or put a name's hash at `backup.to`; None without one."""
+        return None if self.every_s is None else self._stored_erasures.closed(name)
 
     async def merge_before_serving(self, set_status: Callable[[str], None]) -> None:
         """Try a pending merge now, unless the agent has yet to receive its data from a peer."""
@@ -134,16 +139,16 @@ class BackupSchedule:
         return min(CLOCK_CHECK_S, (scheduled_ms + every_ms - self._now_ms()) / 1_000)
 
     async def _upload_erasures(self) -> float:
-        config, erasures = self._config, len(self._queue.state.erased)
-        if erasures == self._erasures_done:
+        config, erasures = self._config, self._queue.state.erased
+        if len(erasures) == len(self._stored_erasures):
             return ERASURES_POLL_S
         await self._readers.flush()  # the process reads only the tables
         ring, database = ring_name(config.ring.name), str(config.agent.data_dir / DATABASE)
         await self._run_process(
             ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)
         )
-        self._erasures_done = erasures
-        pause_s = max(ERASURES_PAUSE_MIN_S, erasures / ERASURES_PER_S)
+        self._stored_erasures = erasures
+        pause_s = max(ERASURES_PAUSE_MIN_S, len(erasures) / ERASURES_PER_S)
         return min(pause_s, config.backup.every_ms / 1_000)
 
     def _task(self, scheduled_ms: int, as_of: AsOf) -> Task:

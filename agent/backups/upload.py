@@ -1,4 +1,4 @@
-"""Backs up one shard for one scheduled time, in its own process with the lowest priority."""
+"""The process that uploads one shard's backup at the lowest priority, or the erasure hashes."""
 
 from __future__ import annotations
 
@@ -203,11 +203,11 @@ def _sha256(content: IO[bytes]) -> str:
 
 def _run(task: Task | ErasureTask, report: Callable[[Report], None]) -> None:
     if isinstance(task, Task):
+        os.nice(19)  # not for erasures: a restore would undo one whose hash is not stored yet
         Upload(task, report).run()
     else:
         upload_erasures(bucket_at(task.url), task)
 
 
 if __name__ == "__main__":
-    os.nice(19)
     sys.exit(serve_task(Task | ErasureTask, _run))

@@ -40,7 +40,9 @@ class ErasureAnswer(msgspec.Struct):
 
     `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
     every agent has confirmed. `purged` is true once the name is in no file of any agent, other
-    than backups and the archive of results with its spool.
+    than backups and the archive of results with its spool. `backed_up` is true once this agent has
+    stored the name's hash at `backup.to`, so that a restore repeats the erasure. It is null if the
+    agent has no scheduled backups.
 
     DELETE responses include `changed`, which is false if the member was already erased.
     A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
@@ -52,6 +54,7 @@ class ErasureAnswer(msgspec.Struct):
     complete: bool
     confirmations: list[ErasureConfirmation]
     purged: bool = False
+    backed_up: bool | None = None
     changed: bool | UnsetType = UNSET
     dry_run: bool | UnsetType = UNSET
     cells: dict[str, int] | UnsetType = UNSET
@@ -135,6 +138,7 @@ async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureA
             times = known.confirmed_at, each.confirmed_at
             known.confirmed_at = max(filter(None, times)) if all(times) else None
     receipt.confirmations = [merged[agent] for agent in sorted(merged)]
+    receipt.backed_up = services.backups.has_stored_erasure(member)
     return receipt
 
 

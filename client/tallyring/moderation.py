@@ -219,6 +219,7 @@ class Erasure:
 
     complete: every agent has confirmed it.
     purged: the name is in no file of any agent.
+    backed_up: a restore would repeat the erasure; None without scheduled backups.
     changed: this call erased the member; False if it was already erased, as after a retry.
     """
 
@@ -227,4 +228,5 @@ class Erasure:
     complete: bool
     confirmations: Sequence[Confirmation]
     purged: bool = False
+    backed_up: bool | None = None
     changed: bool = False

@@ -83,6 +83,8 @@ def _receipt(answer: dict[str, Any]) -> Table:
     if answer["complete"] and "purged" in answer:
         is_purged = answer["purged"]
         title += "\npurged: " + ("the name is in no agent's files" if is_purged else "not yet")
+    if (is_stored := answer.get("backed_up")) is not None:
+        title += "\nbacked up: " + ("a restore repeats this erasure" if is_stored else "not yet")
     made = Table("agent", "region", "confirmed", title=title)
     for each in answer["confirmations"]:
         made.add_row(each["agent"], each["region"] or "", each["confirmed_at"] or "not yet")

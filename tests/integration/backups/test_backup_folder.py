@@ -4,17 +4,20 @@ import errno
 import os
 import shutil
 import sqlite3
+import subprocess
 import sys
 import time
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Part, complete_backups, read_manifest
 from agent.backups.download import download_part
+from agent.backups.erasure_list import ErasureTask
 from agent.backups.upload import Task, Upload
 from agent.errors import StoreError
 from agent.store.archive import unpack, verify
@@ -249,3 +252,13 @@ def test_a_manifest_lists_the_writes_made_after_its_task(machine):
     state, (backup,) = machine.bench.store.state(), machine.backups()
     lineage = read_manifest(Bucket(str(machine.store)), backup.parts[0]).lineage
     assert lineage.writes[state.inc] == state.seq > 0
+
+
+def test_erasures_are_uploaded_at_the_agents_priority(machine):
+    task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
+    command = [sys.executable, "-m", "agent.backups.upload"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+        process.stdin.write(msgspec.json.encode(task) + b"\n")
+        process.stdin.flush()
+        assert os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT).si_status == 0
+        assert os.getpriority(os.PRIO_PROCESS, process.pid) == os.nice(0)

@@ -227,6 +227,33 @@ async def test_erasures_are_repeated_before_serving(shards, source, tmp_path):
         assert "erasures/eu is corrupt" in await Cli().fails(*line)
 
 
+async def test_a_receipt_shows_whether_the_hash_is_stored(shards, tmp_path):
+    async with site_of(("eu",), shards, tmp_path, "2s") as site:
+        session, eu = site.session, site.ring["eu"]
+
+        async def is_backed_up(member):
+            return (await send(session, eu, "GET", f"/v1/members/{member}"))["backed_up"]
+
+        await send(session, eu, "DELETE", "/v1/members/eve")
+        await eventually(lambda: is_backed_up("eve"), poll_s=0.1)
+        folder = site.store / "local/eu/erasures"
+        folder.rename(tmp_path / "erasures")
+        folder.touch()  # uploads fail
+        assert (await send(session, eu, "DELETE", "/v1/members/mallory"))["backed_up"] is False
+        await eventually(lambda: metric(session, eu, ALARM))
+        assert (await is_backed_up("eve"), await is_backed_up("mallory")) == (True, False)
+        assert "backed up: not yet" in await Cli(eu).says("erase", "mallory", "--receipt")
+        folder.unlink()
+        await eventually(lambda: is_backed_up("mallory"), poll_s=0.1)
+        bucket = Bucket(str(site.store))
+        assert len([*download_erasures(bucket, bucket.objects(), "local").entries()]) == 2
+
+        await site.ring.stop("eu")
+        site.ring.change("eu", "backup", "to", "")
+        await site.ring.start("eu")
+        assert await is_backed_up("eve") is None
+
+
 async def test_an_empty_ring_replaces_no_backup_and_can_restore_itself(shards, tmp_path):
     async with site_of(("eu",), shards, tmp_path, "2s") as site:
         ring, session, eu = site.ring, site.session, site.ring["eu"]
