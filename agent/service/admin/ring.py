@@ -359,6 +359,11 @@ def _of_shards(name: str, asked: str, shards: Sequence[RingAnswer | None]) -> Ri
     worst = max(seen, key=how_bad)
     waits = sorted({*chain(*(each.unconfirmed for each in seen))})
     contact = worst.contact
+    if contact is not None:  # 0 must mean that every shard has sent everything
+        behind = [each.contact.rows_behind for each in seen if each.contact is not None]
+        is_known = None not in behind and len(parts) == len(shards)
+        rows_behind = sum(filter(None, behind)) if is_known else None
+        contact = msgspec.structs.replace(contact, rows_behind=rows_behind)
     own = next((part for part in parts if part.agent == name), None)
     if contact is None and name != asked and own is not None:
         contact = _answered(worst, own.identity.secrets[0])

@@ -254,6 +254,23 @@ async def test_a_receipt_shows_whether_the_hash_is_stored(shards, tmp_path):
         assert await is_backed_up("eve") is None
 
 
+async def test_changes_to_send_count_every_shard(shards, tmp_path):
+    """A rollback relies on this number to drain a region."""
+    async with site_of(("eu", "us"), shards, tmp_path, "14d") as site:
+        ring, session, eu = site.ring, site.session, site.ring["eu"]
+
+        async def to_send():
+            members = (await send(session, eu, "GET", "/v1/ring"))["members"]
+            return next(it["contact"]["rows_behind"] for it in members if it["name"] == "us")
+
+        await settled(ring)
+        await ring.stop("us")
+        before = await to_send()
+        for number in range(20):
+            await add(session, eu, f"p{number}", 1)
+        assert await to_send() >= before + 20
+
+
 async def test_an_empty_ring_replaces_no_backup_and_can_restore_itself(shards, tmp_path):
     async with site_of(("eu",), shards, tmp_path, "2s") as site:
         ring, session, eu = site.ring, site.session, site.ring["eu"]
