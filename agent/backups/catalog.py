@@ -93,7 +93,7 @@ class Lineage(msgspec.Struct, frozen=True):
 class Manifest(msgspec.Struct, frozen=True):
     """What belongs to a part. `sha256` is that of its whole `.backup` object.
 
-    Older versions neither write nor read `lineage` and `as_of`.
+    `version` is that of the agent. Older versions neither write nor read it, `lineage` or `as_of`.
     """
 
     format: int
@@ -101,6 +101,7 @@ class Manifest(msgspec.Struct, frozen=True):
     lists: list[ListFile]
     lineage: Lineage | None = None
     as_of: AsOf | None = None
+    version: str | None = None
 
 
 class Scheduled(NamedTuple):

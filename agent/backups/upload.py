@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from importlib.metadata import version
 from itertools import count
 from pathlib import Path
 from typing import IO
@@ -162,7 +163,7 @@ class Upload:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
         lineage = Lineage(writes, self._task.lineage.started_ms)
-        manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of)
+        manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"))
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:
@@ -175,8 +176,8 @@ class Upload:
             # Only a list that was never certified can be deleted meanwhile.
             with suppress(FileNotFoundError), path.open("rb") as content:
                 status = os.fstat(content.fileno())
-                version = path.name, status.st_size, status.st_mtime_ns
-                listed = known.get(version) or ListFile(*version, _sha256(content))
+                identity = path.name, status.st_size, status.st_mtime_ns
+                listed = known.get(identity) or ListFile(*identity, _sha256(content))
                 if (key := self._part.list_key(listed)) not in keys:
                     self._write(key, content)
                 yield listed

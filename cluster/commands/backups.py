@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,7 +22,10 @@ from cluster.commands.terminal import (
 )
 
 if TYPE_CHECKING:
+    from agent.backups.bucket import Bucket
     from agent.backups.catalog import Scheduled
+
+MANIFEST_READERS = 8
 
 region_option = click.option("--region", help="Only the backups of this region.")
 ring_option = click.option("--ring", help="Ring name, if several rings share the location.")
@@ -42,33 +47,37 @@ def backups() -> None:
 def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
     """List the complete backups at URL, oldest first.
 
-    A backup is abandoned if it has writes that a restore to an earlier time discarded.
+    A backup is abandoned if it has writes that a restore to an earlier time discarded. Its version
+    is that of the agents that took it; an older one may be unable to restore it.
     """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import ring_objects, select
     from agent.backups.lineage import History
 
-    with file_errors():
+    with file_errors(), ThreadPoolExecutor(MANIFEST_READERS) as readers:
         bucket = Bucket(url)
         objects = ring_objects(bucket, ring)
         history = History(bucket, objects)
+        stored = select(url, objects, ring, region)
+        versions = readers.map(partial(_versions, bucket), stored)
         documents = [
             _document(each)
             | {
                 "bytes": sum(objects[part.data_key].size_bytes for part in each.parts),
                 "abandoned": history.abandoned_by(each) is not None,
+                "versions": its_versions,
             }
-            for each in select(url, objects, ring, region)
+            for each, its_versions in zip(stored, versions, strict=True)
         ]
     if as_json:
         click.echo(json.dumps({"backups": documents}))
     elif documents:
-        table = Table("time", "region", ">shards", ">bytes", "agents", "")
+        table = Table("time", "region", ">shards", ">bytes", "agents", "version", "")
         for each in documents:
             numbers = str(each["shards"]), f"{each['bytes']:,}"
-            agents = safe(", ".join(each["agents"]))
+            agents, version = (safe(", ".join(each[key])) for key in ("agents", "versions"))
             mark = "abandoned" if each["abandoned"] else ""
-            table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents, mark)
+            table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents, version, mark)
         show_table(table)
     else:
         say("no complete backups")
@@ -119,6 +128,20 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
     if as_json:
         click.echo(json.dumps({"backups": documents}))
+
+
+def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
+    """The distinct versions of a backup's agents, from one manifest of each."""
+    from agent.backups.catalog import read_manifest
+    from agent.errors import StoreError
+
+    versions = set()
+    for part in {part.agent: part for part in backup.parts}.values():
+        try:
+            versions.add(read_manifest(bucket, part).version or "<=0.4.0")
+        except StoreError:
+            versions.add("unknown")
+    return sorted(versions)
 
 
 def _document(backup: Scheduled) -> dict[str, Any]:

@@ -1,0 +1,122 @@
+"""Follows "Roll back" in docs/operations/upgrade.md, region by region, and loses no write."""
+
+import json
+import shlex
+import subprocess
+from collections import Counter
+from importlib.metadata import version
+from itertools import count
+
+import pytest
+
+from tests.compatibility.agent_process import ROOT, wait_for
+from tests.compatibility.finals_history import MONDAY, noon
+from tests.compatibility.test_rolling_upgrade import released_ring, upgrade
+from tests.unit.documents import page, sections
+
+URL = "http://127.0.0.1:7401"
+TIME = "2026-11-30T14:05:00Z"
+NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
+
+
+def documented(command, agent, replacements):
+    """The arguments of one of the section's commands, with real values for the examples."""
+    section = sections(page("docs/operations/upgrade.md"), 2)["Roll back"]
+    (line,) = (it for it in section.splitlines() if f".venv/bin/tallyring {command} " in it)
+    real = {"eu.toml": agent.config, "eu": agent.config.stem}
+    words = ((real | replacements).get(word, word) for word in shlex.split(line)[1:])
+    return [word for word in words if word is not None]
+
+
+def run(agent, *arguments):
+    """The exit code and the output of a command of the agent's installed version."""
+    options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with agent.python("-m", "cluster.cli", *arguments, **options) as process:
+        output = process.communicate(timeout=60)[0]
+    return process.returncode, output
+
+
+def peer_of(agent):
+    """The only peer, as the agent's `ring status` shows it."""
+    line = documented("ring status", agent, {URL: agent.api.url})
+    ring = json.loads(run(agent, *line, "--json")[1])
+    (peer,) = (each for each in ring["members"] if each["name"] != ring["agent"])
+    return peer
+
+
+def is_drained(agent):
+    return (peer_of(agent)["contact"] or {}).get("rows_behind") == 0
+
+
+def has_caught_up(agent):
+    lag_ms = peer_of(agent)["lag_ms"]
+    return lag_ms is not None and lag_ms < 5_000
+
+
+def listed(agent, store):
+    """The times of a region's backups, by version."""
+    line = documented("backups list", agent, {"s3://bucket/prefix": store})
+    times = {}
+    for backup in json.loads(run(agent, *line, "--json")[1])["backups"]:
+        times.setdefault(", ".join(backup["versions"]), []).append(backup["taken_at"])
+    return times
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(("release", "shards"), [("91e760db", 1), ("91e760db", 2), ("3387e5b", 1)])
+def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
+    store, is_scheduled = tmp_path / "store", release != "3387e5b"
+    expected, numbers = Counter(), count()
+
+    def play(agent):
+        keys, at = [next(numbers) for _ in range(200)], noon(MONDAY)
+        entries = [{"member": f"p{n % 9}", "add": n + 1, "key": f"k{n}", "at": at} for n in keys]
+        agent.write("points", *entries)
+        for entry in entries:
+            expected[entry["member"]] += entry["add"]
+        return entries
+
+    with released_ring(tmp_path, release, shards) as ring:
+        old_tree, settings = ring[0].tree, {}
+        ring[0].api.send("PUT", "/v1/boards/points", {"rule": "sum"})
+        play(ring[0])
+        for agent in ring:
+            wait_for(lambda agent=agent: agent.scores("points"), expected)
+            settings[agent] = agent.config.read_text()
+            if is_scheduled:
+                settings[agent] += f'[backup]\nto = "{store}"\nevery = "2s"\n'
+                agent.stop()
+                agent.config.write_text(settings[agent])
+                agent.start()
+                folder = store / "game" / agent.config.stem
+                wait_for(lambda folder=folder: len([*folder.glob("*/*.json")]) > 2 * shards)
+            else:
+                agent.command("backup", agent.config.with_suffix(".backup"))
+        for agent in ring:
+            agent.config.write_text(settings[agent] + NEW_SETTINGS)
+            upgrade(agent, MONDAY)
+
+        for agent, other in (ring, ring[::-1]):
+            assert agent.tree == ROOT
+            source = {"s3://bucket/prefix": agent.config.with_suffix(".backup"), TIME: None}
+            if is_scheduled:
+                wait_for(lambda a=agent: {*listed(a, store)}, {"<=0.4.0", version("tallyring")})
+                source = {"s3://bucket/prefix": store, TIME: listed(agent, store)["<=0.4.0"][-1]}
+            last_entries = play(agent)
+            wait_for(lambda agent=agent: is_drained(agent))
+            agent.stop()
+            play(other)
+            agent.tree = old_tree
+            restore = documented("restore", agent, source)
+            assert run(agent, *restore)[0] != 0  # it rejects the new settings
+            agent.config.write_text(settings[agent])
+            code, output = run(agent, *restore)
+            assert code == 0, output
+            agent.start()
+            agent.set_clock(noon(MONDAY))
+            wait_for(lambda agent=agent: has_caught_up(agent))
+            wait_for(lambda agent=agent: agent.scores("points"), expected)
+            assert all(result.get("duplicate") for result in agent.write("points", *last_entries))
+            play(agent)
+        for agent in ring:
+            wait_for(lambda agent=agent: agent.scores("points"), expected)
