@@ -1,4 +1,4 @@
-"""Starts an agent's identity: collects evidence, compares clocks, decides."""
+"""Establishes a starting agent's identity from its files, Redis and its peers."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ from agent.store.token import STARTS_KEPT, Token, file_id, read_token, system_id
 
 logger = structlog.get_logger()
 
-REDIS_S = 2.0  # for Redis to say, or to note, this agent's identity at its start
-PATIENCE_S = HEARD_LATELY_S + 1.0  # then a process that has just ended was not heard lately
-ASK_AGAIN_S = 0.5
-_numbers = count(1)  # below those of `Peers`
+REDIS_TIMEOUT_S = 2.0  # timeout for reading or writing the identity marker
+COPY_WAIT_S = HEARD_LATELY_S + 1.0  # until peers stop reporting a process that has exited
+RETRY_S = 0.5
+_call_numbers = count(1)  # below those of `Peers`
 
 
 async def begin(
@@ -53,15 +53,15 @@ async def begin(
     identity_above: Callable[[int], Identity],
     clock: RingClock,
 ) -> None:
-    """Decide this process' identity, and count it in file, token and Redis (ID5).
+    """Decide this process's identity, and record it in the database, token and Redis (ID5).
 
     Args:
-        identity_above: an incarnation -> a fresh identity, its incarnation above that one.
-        clock: learns what the peers' clocks show, so that the first write has the right time.
+        identity_above: returns a new identity whose incarnation is above the given one.
+        clock: receives the peers' clock readings, so that the first write has the right time.
 
     Raises:
-        NotAdmitted: the ring does not take this agent in.
-        StoreError: the token can't be written.
+        NotAdmitted: the ring rejects this agent.
+        StoreError: the database or the token cannot be written.
     """
     folder, life, ring = store.path.parent, store.life, store.state().ring
     boot = Boot(life.boot + 1, random_id())
@@ -75,12 +75,14 @@ async def begin(
         answers=await confirmations(config, ring_secrets, ring, me),
         system=system_id(store.path),
     )
-    for name, answer in evidence.answers.items():
-        if isinstance(answer, Confirmation) and answer.now_ms is not None:
-            # It is some seconds old where another peer had to be waited for: near enough.
-            clock.hear(name, answer.now_ms, 0, evidence.answers)
+    for name, response in evidence.answers.items():
+        if isinstance(response, Confirmation) and response.now_ms is not None:
+            # This is a few seconds old if another peer was slow, which is accurate enough.
+            clock.hear(name, response.now_ms, 0, evidence.answers)
     start = decide(evidence, identity_above)
-    refusals = {n: a.reason for n, a in evidence.answers.items() if isinstance(a, ExchangeRefused)}
+    rejections = {
+        n: a.reason for n, a in evidence.answers.items() if isinstance(a, ExchangeRefused)
+    }
     logger.debug(
         "start_decided",
         keeps_incarnation=start.retired_because is None and start.new_inc is None,
@@ -89,8 +91,8 @@ async def begin(
         ended_cleanly=life.clean,
         has_token=evidence.token is not None,
         has_redis_marker=evidence.identity_marker is not None,
-        confirmed_by=sorted(evidence.answers.keys() - refusals.keys()),
-        not_confirmed_by=refusals,
+        confirmed_by=sorted(evidence.answers.keys() - rejections.keys()),
+        not_confirmed_by=rejections,
     )
     if start.retired_because is not None:
         cause, detail = start.retired_because
@@ -109,7 +111,7 @@ async def begin(
     except OSError as error:
         raise StoreError(f"cannot write the identity token in {folder}: {error}") from error
     try:
-        async with asyncio.timeout(REDIS_S):
+        async with asyncio.timeout(REDIS_TIMEOUT_S):
             await write_identity_marker(client, config.name, life.log, life.boot)
     except (RedisError, OSError, TimeoutError) as error:
         logger.info("start_not_noted_in_redis", error=str(error))  # the projector warns
@@ -117,33 +119,38 @@ async def begin(
 
 async def _identity_marker(client: RankClient, agent: str) -> tuple[int, int] | None:
     try:
-        async with asyncio.timeout(REDIS_S):
+        async with asyncio.timeout(REDIS_TIMEOUT_S):
             return await read_identity_marker(client, agent)
     except (RedisError, OSError, TimeoutError):
-        return None  # only a marker that says something else is evidence
+        return None  # only a conflicting marker is evidence
 
 
 async def confirmations(
     config: Config, secrets: Secrets, ring: Ring, me: Sender
 ) -> dict[str, Answer]:
-    """Ask every peer for a confirmation; it refuses older processes from then on.
+    """Request a confirmation from every peer, which then rejects this agent's older processes.
 
-    A new agent asks its seeds. NotAdmitted: this agent was removed, or a copy of it is running.
+    A new agent queries its seeds instead.
+
+    Raises:
+        NotAdmitted: this agent was removed, or a copy of it is running.
     """
     seeds = [url for seed in config.ring.seeds if (url := seed.rstrip("/"))]
     targets = peers_to_ask(ring, me.agent, config.advertise, seeds)
     client = Client.for_agent(config)
     try:
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + PATIENCE_S
+        deadline_s = loop.time() + COPY_WAIT_S
         while True:
             async with asyncio.TaskGroup() as tasks:
                 calls = {
-                    name: tasks.create_task(_ask(client, config, secrets, url, name, me))
+                    name: tasks.create_task(
+                        _request_confirmation(client, config, secrets, url, name, me)
+                    )
                     for url, name in targets.items()
                 }
-            answers = {name: call.result() for name, call in calls.items()}
-            copy = running_copy(answers.values(), me.agent, config.advertise)
+            responses = {name: call.result() for name, call in calls.items()}
+            copy = running_copy(responses.values(), me.agent, config.advertise)
             if copy is None:
                 break
             if copy.answers or loop.time() > deadline_s:
@@ -153,23 +160,23 @@ async def confirmations(
                     "to replace that agent, stop it first; otherwise configure a unique name and"
                     " a separate data_dir",
                 )
-            await asyncio.sleep(ASK_AGAIN_S)
+            await asyncio.sleep(RETRY_S)
     finally:
         await client.close()
-    answers.pop("", None)
-    peer = removed_by(answers)
+    responses.pop("", None)
+    peer = removed_by(responses)
     if peer:
         raise NotAdmitted(
             f"agent {me.agent!r} was removed from ring {config.ring.name!r} (reported by {peer})",
             RESEED,
         )
-    return answers
+    return responses
 
 
-async def _ask(
+async def _request_confirmation(
     client: Client, config: Config, secrets: Secrets, url: str, name: str, me: Sender
 ) -> Answer:
-    call = Call(Kind.CONFIRM, config.ring.name, next(_numbers), me, [])
+    call = Call(Kind.CONFIRM, config.ring.name, next(_call_numbers), me, [])
     try:
         async with asyncio.timeout(config.ring.confirm_s):
             link = PeerConnection(url, name)

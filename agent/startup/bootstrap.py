@@ -1,9 +1,9 @@
 """Bootstraps a new agent of a large ring from a snapshot of a seed.
 
-Below `gossip.snapshot_cells_min` cells ordinary exchanges are as fast. Above, a seed makes a backup
-of itself, which is fetched in parts, checked and made this agent's file; what was written since
-comes by ordinary exchanges. What was fetched is kept when a process ends, and the next one resumes
-at that byte. If anything fails, ordinary exchanges bring everything.
+Below `gossip.snapshot_cells_min` cells, ordinary exchanges are as fast. Above that, a seed makes a
+backup of itself. The new agent downloads it in parts, verifies it and adopts it as its database;
+later writes arrive through ordinary exchanges. A partial download survives a restart, and resumes
+at the same byte. After any failure, ordinary exchanges transfer everything.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from agent.store.identity import Identity, random_id
 logger = structlog.get_logger()
 
 PART, NOTE = "bootstrap.part", "bootstrap.json"
-PATIENCE_S = 20.0  # without one byte of progress, before a seed is given up
-STALLED_S = 300.0  # without a step in creating the snapshot, before a seed is given up
+NO_DATA_S = 20.0  # a seed is abandoned after this long without any data
+STALLED_S = 300.0  # or after this long without progress in creating the snapshot
 CELLS_PER_S_MIN = 10_000  # adds time for the integrity check and older seeds, which report no steps
-ASK_AGAIN_S = 0.25
-PART_BYTES_MIN = 16 * 1024  # on a link where larger ones do not arrive in time
-TOLD_EVERY_S = 2.0
+RETRY_S = 0.25
+PART_BYTES_MIN = 16 * 1024  # for links on which larger parts time out
+LOG_EVERY_S = 2.0
 
 
 class SnapshotClient:
-    """Calls of an agent that has no database yet. Close its `client` when done.
+    """Makes calls for an agent that has no database yet. The caller must close its `client`.
 
     Args:
-        inc: an incarnation that no agent has written as.
+        inc: an incarnation that no agent has used for writes.
     """
 
     def __init__(self, config: Config, ring_secrets: Secrets, inc: int) -> None:
@@ -51,16 +51,18 @@ class SnapshotClient:
         self._ring = config.ring.name
         self._me = Sender(config.name, inc, random_id(), Boot(1, random_id()))
         self._numbers = count(1)
-        self._look_s = config.ring.confirm_s
+        self._query_timeout_s = config.ring.confirm_s
         self.client = Client.for_agent(config)
 
     async def look(self, link: PeerConnection) -> Offer:
-        """Ask how much a seed has; raises as `Client.call`, `removed` where this agent was."""
+        """Query a seed's size. Raises as `Client.call` does, with `removed` for a removed agent."""
         try:
-            async with asyncio.timeout(self._look_s):
+            async with asyncio.timeout(self._query_timeout_s):
                 return unpack_offer(await self.send(link, Kind.SNAPSHOT, LOOK, b""))
         except TimeoutError:
-            raise ExchangeRefused("unreachable", f"no response within {self._look_s:g} s") from None
+            raise ExchangeRefused(
+                "unreachable", f"no response within {self._query_timeout_s:g} s"
+            ) from None
 
     async def send(self, link: PeerConnection, kind: Kind, *body: object) -> Frame:
         """Send one call; raises ExchangeRefused as `Client.call` does."""
@@ -73,25 +75,25 @@ async def bootstrap(
     ring_secrets: Secrets,
     database: Path,
     identity_above: Callable[[int], Identity],
-    tell: Callable[[str], None],
+    set_status: Callable[[str], None],
 ) -> bool:
-    """Fetch a snapshot for a new agent, if the ring is large.
+    """Download a snapshot for a new agent, if the ring is large.
 
-    Returns whether there is a database now. If not, the log says why, and ordinary exchanges bring
-    everything.
+    Returns whether that created the database. If not, the log gives the reason, and ordinary
+    exchanges transfer everything.
     """
-    urls, fetching = _seed_urls(config), _Fetching(database.parent)
+    urls, download = _seed_urls(config), _Download(database.parent)
     if not urls or await asyncio.to_thread(database.exists):
-        fetching.forget()
+        download.discard()
         return False
     calls = SnapshotClient(config, ring_secrets, identity_above(0).inc)
     try:
-        for link in await _large_seeds(config, calls, urls, fetching):
-            if await _fetched(config, calls, link, fetching, tell):
-                began = await _adopted(fetching.part, database, identity_above)
-                fetching.forget()
-                return began
-        fetching.forget()
+        for link in await _large_seeds(config, calls, urls, download):
+            if await _fetch_snapshot(config, calls, link, download, set_status):
+                is_adopted = await _adopt_snapshot(download.part, database, identity_above)
+                download.discard()
+                return is_adopted
+        download.discard()
         return False
     finally:
         await calls.client.close()
@@ -117,8 +119,8 @@ def _seed_urls(config: Config) -> list[str]:
     return [url for seed in config.ring.seeds if (url := seed.rstrip("/")) != config.advertise]
 
 
-class _Fetching:
-    """The file of a snapshot that is being fetched, and a note of its seed."""
+class _Download:
+    """The partial file of a snapshot, and a note that identifies the snapshot and its seed."""
 
     def __init__(self, folder: Path) -> None:
         self.part, self._note = folder / PART, folder / NOTE
@@ -128,12 +130,12 @@ class _Fetching:
             self.id, self.url = bytes.fromhex(note["id"]), str(note["url"])
 
     @property
-    def done(self) -> int:
-        """How many bytes are here."""
+    def size_bytes(self) -> int:
+        """The number of bytes downloaded."""
         return self.part.stat().st_size if self.id and self.part.exists() else 0
 
     def begin(self, id_: bytes, url: str) -> None:
-        """Resume fetching this snapshot, or start with it."""
+        """Start downloading a snapshot, or resume if the partial file belongs to it."""
         if id_ != self.id:
             self.part.write_bytes(b"")
         self.id, self.url = id_, url
@@ -144,7 +146,7 @@ class _Fetching:
         with self.part.open("ab") as file:
             file.write(data)
 
-    def forget(self) -> None:
+    def discard(self) -> None:
         """Remove the file and the note."""
         self.id = b""
         for path in (self.part, self._note):
@@ -152,9 +154,9 @@ class _Fetching:
 
 
 async def _large_seeds(
-    config: Config, calls: SnapshotClient, urls: list[str], fetching: _Fetching
+    config: Config, calls: SnapshotClient, urls: list[str], download: _Download
 ) -> list[PeerConnection]:
-    """The seeds with enough cells for a snapshot; first the one whose snapshot was begun."""
+    """The seeds with enough cells for a snapshot. That of a partial download comes first."""
     seeds: list[tuple[bool, int, PeerConnection]] = []
 
     async def look(url: str) -> None:
@@ -166,34 +168,34 @@ async def _large_seeds(
             return
         link.name = offer.sender.agent
         if offer.cells >= config.gossip.snapshot_cells_min:
-            seeds.append((url == fetching.url, offer.cells, link))
+            seeds.append((url == download.url, offer.cells, link))
 
-    await asyncio.gather(*map(look, urls))  # each unreachable seed takes a timeout
+    await asyncio.gather(*map(look, urls))  # each unreachable seed costs a timeout
     return [link for *_, link in sorted(seeds, key=lambda each: each[:2], reverse=True)]
 
 
-async def _fetched(
+async def _fetch_snapshot(
     config: Config,
     calls: SnapshotClient,
     link: PeerConnection,
-    fetching: _Fetching,
-    tell: Callable[[str], None],
+    download: _Download,
+    set_status: Callable[[str], None],
 ) -> bool:
     """Fetch a seed's snapshot from the first missing byte; returns whether it is complete.
 
     Creating the snapshot has no time limit while the seed reports progress.
     """
     loop = asyncio.get_running_loop()
-    began_s, began_at = loop.time(), fetching.done
-    last_s = told_s = stepped_s = began_s
+    began_s, resumed_bytes = loop.time(), download.size_bytes
+    last_s = logged_s = stepped_s = began_s
     largest = length = max(1, min(config.gossip.chunk_bytes_max, PART_BYTES_MAX))
     size = cells = steps = 0
     first_boot = None
-    tell("waiting for a seed to create a snapshot")
+    set_status("waiting for a seed to create a snapshot")
     while True:
         try:
             if not size:
-                offer = unpack_offer(await calls.send(link, Kind.SNAPSHOT, WANT, fetching.id))
+                offer = unpack_offer(await calls.send(link, Kind.SNAPSHOT, WANT, download.id))
                 first_boot = first_boot or offer.sender.boot
                 if not offer.id:
                     if offer.sender.boot == first_boot:  # a seed in a crash loop never finishes
@@ -203,49 +205,51 @@ async def _fetched(
                     if loop.time() - stepped_s > STALLED_S + offer.cells / CELLS_PER_S_MIN:
                         logger.warning("snapshot_not_fetched", seed=link.url, error="no progress")
                         return False
-                    await asyncio.sleep(ASK_AGAIN_S)
+                    await asyncio.sleep(RETRY_S)
                     continue
-                await asyncio.to_thread(fetching.begin, offer.id, link.url)
-                size, cells, began_at = offer.size, offer.cells, fetching.done
+                await asyncio.to_thread(download.begin, offer.id, link.url)
+                size, cells, resumed_bytes = offer.size, offer.cells, download.size_bytes
                 last_s = loop.time()
-            left = cells * (size - fetching.done) // max(1, size)
-            tell(f"fetching a snapshot, {left:,} cells remaining")
-            if fetching.done >= size:
+            left = cells * (size - download.size_bytes) // max(1, size)
+            set_status(f"fetching a snapshot, {left:,} cells remaining")
+            if download.size_bytes >= size:
                 break
-            frame = await calls.send(link, Kind.PART, fetching.id, fetching.done, length)
+            frame = await calls.send(link, Kind.PART, download.id, download.size_bytes, length)
             size, data = unpack_part(frame)
-            await asyncio.to_thread(fetching.append, data)
+            await asyncio.to_thread(download.append, data)
             if data:
                 last_s = stepped_s = loop.time()
                 length = min(2 * length, largest)
         except (ExchangeRefused, OSError) as error:
-            if loop.time() - last_s > PATIENCE_S or _for_good(error):
+            if loop.time() - last_s > NO_DATA_S or _is_permanent(error):
                 logger.warning("snapshot_not_fetched", seed=link.url, error=str(error))
                 return False
             length = max(length // 2, min(PART_BYTES_MIN, largest))
-            await asyncio.sleep(ASK_AGAIN_S)
-        if loop.time() - told_s > TOLD_EVERY_S:
-            told_s = loop.time()
-            rate = (fetching.done - began_at) / (told_s - began_s)
-            left = size - fetching.done
+            await asyncio.sleep(RETRY_S)
+        if loop.time() - logged_s > LOG_EVERY_S:
+            logged_s = loop.time()
+            rate = (download.size_bytes - resumed_bytes) / (logged_s - began_s)
+            left = size - download.size_bytes
             logger.info("snapshot_progress", seed=link.name, bytes_left=left, bytes_per_s=int(rate))
     logger.info(
         "snapshot_fetched",
         seed=link.name,
         bytes=size,
-        resumed_at=began_at,
+        resumed_at=resumed_bytes,
         seconds=round(loop.time() - began_s, 2),
     )
     return True
 
 
-def _for_good(error: Exception) -> bool:
-    """Whether asking this seed again is of no use."""
+def _is_permanent(error: Exception) -> bool:
+    """Whether retrying with this seed cannot succeed."""
     return not isinstance(error, ExchangeRefused) or error.reason != "unreachable"
 
 
-async def _adopted(path: Path, database: Path, identity_above: Callable[[int], Identity]) -> bool:
-    """Make the snapshot this agent's database; returns whether that worked."""
+async def _adopt_snapshot(
+    path: Path, database: Path, identity_above: Callable[[int], Identity]
+) -> bool:
+    """Make the snapshot this agent's database; returns whether that succeeded."""
     try:
         done = await asyncio.to_thread(adopt, path, database, identity_above)
     except StoreError as error:

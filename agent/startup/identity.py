@@ -1,10 +1,10 @@
 """Decides whether a starting agent keeps its identity (protocol rules ID2 and ID3). Pure.
 
-An incarnation's slots must never go backwards, and its numbers never be used twice. Whatever a
-crash, a restored file, a rolled back disk or a copied folder did, it shows in one of these: the
-file's own mark of a clean end, the token beside it, the marker in the region's Redis, or what the
-peers know. A new incarnation is always safe: it costs one more slot for each cell that is written
-later. So the old one is retired wherever something does not agree, or can't be asked.
+An incarnation's slots must never decrease, and its sequence numbers must never be reused. A crash,
+a restored file, a disk rollback or a copied folder shows in at least one of these: the database's
+clean-shutdown flag, the token next to it, the marker in the region's Redis, or the peers' records.
+A new incarnation is always safe, and costs one more slot in each cell that is written later. The
+old one is therefore retired whenever a source disagrees or is unreachable.
 """
 
 from __future__ import annotations
@@ -21,20 +21,21 @@ from agent.store.identity import Identity, Life
 from agent.store.token import Token
 
 Answer: TypeAlias = Confirmation | ExchangeRefused
-"""What a peer knows of the starting agent, or why it did not say."""
+"""A peer's record of the starting agent, or the reason why the request failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """Everything that the decision is made from.
+    """The inputs of the decision.
 
-    life: what the file says.
-    file: which file it is.
-    token: what lies beside it, if anything does.
-    identity_marker: (log, boot) in the region's Redis; None where it can't be asked or has none.
-    boot: the process that starts: its number is one above the file's.
-    answers: by peer.
-    system: the running system that the file is on; empty where that can't be known.
+    life: the identity and positions that the database records.
+    file: identifies the database file.
+    token: the token next to that file, if there is one.
+    identity_marker: (log, boot) in the region's Redis; None if that is unreachable or has no
+        marker.
+    boot: the starting process. Its number is one above the database's.
+    answers: the responses, by peer.
+    system: identifies the running operating system; empty if that is unknown.
     """
 
     life: Life
@@ -47,15 +48,17 @@ class Evidence:
 
     @property
     def confirmations(self) -> list[Confirmation]:
-        """The answers of the peers that have answered."""
-        return [answer for answer in self.answers.values() if isinstance(answer, Confirmation)]
+        """The responses of the peers that sent a confirmation."""
+        return [
+            response for response in self.answers.values() if isinstance(response, Confirmation)
+        ]
 
     @property
     def process_died(self) -> bool:
-        """Whether only the last process ended, and the machine that it ran on goes on.
+        """Whether only the previous process died, while its machine kept running.
 
-        Everything that it wrote is in the file then. A copy that was put in its place may have the
-        same inode, so at least one peer has to answer, which would know of later writes.
+        The file then has everything that the process wrote. A copy that replaced the file may have
+        the same inode, so at least one peer must respond, because it would know of later writes.
         """
         token = self.token
         same = token is not None and token.system == self.system != ""
@@ -63,7 +66,7 @@ class Evidence:
 
 
 class StartRecord(NamedTuple):
-    """What a starting process writes into its file: the arguments of the store's `begin`."""
+    """What a starting process writes to its database: the arguments of the store's `begin`."""
 
     new_log: int | None
     retired_because: Retirement | None
@@ -73,21 +76,21 @@ class StartRecord(NamedTuple):
 
 
 def decide(evidence: Evidence, identity_above: Callable[[int], Identity]) -> StartRecord:
-    """Decide under which identity a process runs; `identity_above` makes a fresh one."""
-    life, answers = evidence.life, evidence.confirmations
-    heard_of = max((a.boot.number for a in answers if a.boot != evidence.boot), default=0)
+    """Decide which identity a process uses. `identity_above` creates a new one."""
+    life, confirmations = evidence.life, evidence.confirmations
+    newest_boot = max((a.boot.number for a in confirmations if a.boot != evidence.boot), default=0)
     if life.boot == 0:
-        # What a file holds before its first process is in every copy of it, and comes back when a
-        # disk is put back to then: so the process itself brings its identity.
-        new = identity_above(max([life.inc, *(answer.newest_inc for answer in answers)]))
-        return StartRecord(new.log, None, heard_of, new.inc, incomplete=False)
-    why = why_retired(evidence)
-    new_log = None if why is None else identity_above(life.inc).log
-    return StartRecord(new_log, why, heard_of, None, incomplete=was_set_back(evidence))
+        # An identity stored before the first start is in every copy of the file, and returns if the
+        # disk is rolled back that far. The first process therefore creates its own.
+        new = identity_above(max([life.inc, *(response.newest_inc for response in confirmations)]))
+        return StartRecord(new.log, None, newest_boot, new.inc, incomplete=False)
+    retirement = why_retired(evidence)
+    new_log = None if retirement is None else identity_above(life.inc).log
+    return StartRecord(new_log, retirement, newest_boot, None, incomplete=was_set_back(evidence))
 
 
 def why_retired(evidence: Evidence) -> Retirement | None:
-    """Why a used file's incarnation and log may not go on; else None."""
+    """Why a used database must not continue its incarnation and log; None if it may."""
     life, token, marker = evidence.life, evidence.token, evidence.identity_marker
     if life.retired_because is not None:
         return life.retired_because
@@ -106,62 +109,64 @@ def why_retired(evidence: Evidence) -> Retirement | None:
     if marker is not None and marker != (life.log, life.boot):
         detail = "the region's Redis was last used by another process of this agent"
         return Retirement(Cause.REDIS, detail)
-    for name, answer in sorted(evidence.answers.items()):
-        if isinstance(answer, ExchangeRefused):
+    for name, response in sorted(evidence.answers.items()):
+        if isinstance(response, ExchangeRefused):
             return Retirement(
-                Cause.UNCONFIRMED, f"{name} did not confirm the incarnation: {answer.detail}"
+                Cause.UNCONFIRMED, f"{name} did not confirm the incarnation: {response.detail}"
             )
-        objection = _objection(answer, evidence)
-        if objection is not None:
-            return objection._replace(detail=f"{name} {objection.detail}")
+        conflict = _conflict(response, evidence)
+        if conflict is not None:
+            return conflict._replace(detail=f"{name} {conflict.detail}")
     return None
 
 
-def _objection(answer: Confirmation, evidence: Evidence) -> Retirement | None:
+def _conflict(response: Confirmation, evidence: Evidence) -> Retirement | None:
     life = evidence.life
-    if answer.seen > life.seq:
-        detail = f"has commit {answer.seen}, but this database ends at {life.seq}"
-    elif answer.read_to > life.lsn:
-        detail = f"has read the log up to {answer.read_to}, but this database ends at {life.lsn}"
-    elif _knows_later_boot(answer, evidence):
-        detail = f"has seen boot {answer.boot.number}, but this database ends at {life.boot}"
-    elif answer.boot.number == life.boot and answer.boot.nonce not in (0, life.nonce):
+    if response.seen > life.seq:
+        detail = f"has commit {response.seen}, but this database ends at {life.seq}"
+    elif response.read_to > life.lsn:
+        detail = f"has read the log up to {response.read_to}, but this database ends at {life.lsn}"
+    elif _knows_later_boot(response, evidence):
+        detail = f"has seen boot {response.boot.number}, but this database ends at {life.boot}"
+    elif response.boot.number == life.boot and response.boot.nonce not in (0, life.nonce):
         return Retirement(Cause.COPY, f"has seen another process with boot {life.boot}")
-    elif answer.newest_inc > life.inc:
+    elif response.newest_inc > life.inc:
         detail = "knows a newer incarnation of this agent"
     else:
         return None
     return Retirement(Cause.BEHIND, detail)
 
 
-def _knows_later_boot(answer: Confirmation, evidence: Evidence) -> bool:
-    return answer.boot.number > evidence.life.boot and answer.boot != evidence.boot
+def _knows_later_boot(response: Confirmation, evidence: Evidence) -> bool:
+    return response.boot.number > evidence.life.boot and response.boot != evidence.boot
 
 
 def was_set_back(evidence: Evidence) -> bool:
-    """Whether something shows that this file lacks what its agent has acknowledged.
+    """Whether there is evidence that the database lacks writes that its agent acknowledged.
 
-    Such an agent does not claim to hold its own region's past until it has read all other logs. A
-    crash alone takes nothing that was acknowledged, and silence shows nothing.
+    Such an agent does not claim to have its own region's history until it has read all other logs.
+    A crash alone loses no acknowledged write, and an unreachable peer is no evidence.
     """
     life = evidence.life
     marks = [evidence.identity_marker] if evidence.identity_marker is not None else []
     marks += [(evidence.token.log, evidence.token.boot)] if evidence.token is not None else []
     return any(log == life.log and boot > life.boot for log, boot in marks) or any(
-        answer.seen > life.seq or answer.read_to > life.lsn or _knows_later_boot(answer, evidence)
-        for answer in evidence.confirmations
+        response.seen > life.seq
+        or response.read_to > life.lsn
+        or _knows_later_boot(response, evidence)
+        for response in evidence.confirmations
     )
 
 
-# --- whether the ring takes the agent in ---------------------------------------------------
+# --- whether the ring admits the agent -----------------------------------------------------
 
 
 def peers_to_ask(ring: Ring, agent: str, url: str, seeds: Iterable[str]) -> dict[str, str]:
-    """The peers that a starting agent asks, by URL; else its seeds.
+    """The names of the peers that a starting agent queries, by URL; without peers, its seeds.
 
     Args:
-        url: where peers reach the agent. Where the ring has another one for it, that is asked as
-            well, without a name: a copy may answer there.
+        url: where peers reach the agent. If the ring records another URL for it, that is queried
+            too, without a name, because a copy may be running there.
     """
     targets = {peer.url: peer.name for peer in ring.peers_of(agent)}
     targets = targets or {url: url for url in seeds if url not in ring.former_urls()}
@@ -173,11 +178,12 @@ def peers_to_ask(ring: Ring, agent: str, url: str, seeds: Iterable[str]) -> dict
 
 
 class RunningCopy(NamedTuple):
-    """Another process of a starting agent's name.
+    """Another process with the name of a starting agent.
 
-    answers: whether it has answered itself. Then it is not asked again: its peers refuse the older
-        process of an incarnation once the newer one has asked them, so it would take another one,
-        and give way to the older incarnation that still asks.
+    answers: whether that process itself responded. If so, the request is not repeated. Peers reject
+        an incarnation's older process once a newer one has contacted them, so the running copy
+        would switch to a new incarnation, and then yield to the older incarnation that is still
+        retrying.
     """
 
     url: str
@@ -185,20 +191,20 @@ class RunningCopy(NamedTuple):
 
 
 def running_copy(answers: Iterable[Answer], agent: str, url: str) -> RunningCopy | None:
-    """The running copy of a starting agent, by what its peers say; else None."""
-    heard = None
-    for answer in answers:
-        if isinstance(answer, Confirmation):
-            if answer.other_url not in ("", url):
-                heard = RunningCopy(answer.other_url, answers=False)
-        elif answer.proven and answer.reason == "fork" and answer.about[0] == agent:
-            return RunningCopy(answer.about[2], answers=True)
-    return heard
+    """The running copy of a starting agent, according to the responses; None if there is none."""
+    reported = None
+    for response in answers:
+        if isinstance(response, Confirmation):
+            if response.other_url not in ("", url):
+                reported = RunningCopy(response.other_url, answers=False)
+        elif response.proven and response.reason == "fork" and response.about[0] == agent:
+            return RunningCopy(response.about[2], answers=True)
+    return reported
 
 
 def removed_by(answers: Mapping[str, Answer]) -> str:
-    """The peer that says that this agent was removed; else empty."""
-    for name, answer in sorted(answers.items()):
-        if isinstance(answer, Confirmation) and answer.status == Status.REMOVED:
+    """The name of a peer that reports this agent as removed; empty if none does."""
+    for name, response in sorted(answers.items()):
+        if isinstance(response, Confirmation) and response.status == Status.REMOVED:
             return name
     return ""

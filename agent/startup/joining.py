@@ -78,10 +78,10 @@ async def _admit_clients(peers: Peers) -> None:
 def has_joined(peers: Peers, *, is_declared_new: bool = False) -> bool:
     """Whether this agent has the full log of a complete peer, or is part of a new ring.
 
-    Only the end of a log carries `times`, and only complete agents originate them. In a new ring
-    nobody may be complete yet: there, all known members and all that respond must have been read.
-    An agent that has read nobody needs seeds that cannot lead to another agent, or an operator's
-    declaration.
+    Only the end of a log carries `times`, and only complete agents originate them. A new ring may
+    have no complete agent yet. There, the logs of all known agents and of all that respond must
+    have been read. An agent that has read no log needs seeds that cannot lead to another agent, or
+    an operator's declaration.
     """
     state, seeds = peers.state, peers.seeds
     if state.caught_up or state.times:

@@ -52,7 +52,7 @@ def plan_merge(config: Config) -> None:
         write_note(folder, RestoreNote(0, ErasureList(), TIME_MS_MAX))
 
 
-async def restore_empty(config: Config, now_ms: int, tell: Callable[[str], None]) -> None:
+async def restore_empty(config: Config, now_ms: int, set_status: Callable[[str], None]) -> None:
     """Restore the backup that `backup.restore` selects, unless the ring has none yet.
 
     Raises:
@@ -63,9 +63,9 @@ async def restore_empty(config: Config, now_ms: int, tell: Callable[[str], None]
     def progress(stage: str, done: int, total: int) -> None:
         if is_cancelled.is_set():
             raise StoreError("the agent is stopping")
-        tell(f"restoring a backup: {stage}, {done:,} of {total:,}")
+        set_status(f"restoring a backup: {stage}, {done:,} of {total:,}")
 
-    tell("looking for a backup")
+    set_status("looking for a backup")
     try:
         await asyncio.to_thread(_restore, config, now_ms, progress)
     finally:

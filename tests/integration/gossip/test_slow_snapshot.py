@@ -30,7 +30,7 @@ class SlowSeed:
         real_time = loop.time
         monkeypatch.setattr(loop, "time", lambda: real_time() + self._skipped_s)
         monkeypatch.setattr(snapshots, "write_backup", self._write)
-        monkeypatch.setattr(bootstrap, "ASK_AGAIN_S", 0.001)
+        monkeypatch.setattr(bootstrap, "RETRY_S", 0.001)
 
     def _write(self, *arguments, progress, **options):
         self._progress = progress
@@ -61,9 +61,9 @@ async def joining(seed, folder):
         await agent.add("ann", 1)
         seed.server = snapshots.SnapshotServer(agent.peers, folder / "a/tallyring.db", now_ms, 0)
         async with running_loops({"snapshots": seed.server.run}):
-            fetching, link = bootstrap._Fetching(folder), PeerConnection(agent.url)
+            download, link = bootstrap._Download(folder), PeerConnection(agent.url)
             try:
-                yield await bootstrap._fetched(agent.config, seed, link, fetching, print)
+                yield await bootstrap._fetch_snapshot(agent.config, seed, link, download, print)
             finally:
                 seed.finish.set()
 
